@@ -35,12 +35,17 @@ from pipeline.georeferencing.photo_sets import complete_hemispheres, select_best
 from pipeline.georeferencing.stream_extraction import check_stream_images
 from pipeline.orientation.oriented_tables import admit_without_position
 from pipeline.orientation.timing.video_timing import align_videos
+from pipeline.readers import _side_files
+from pipeline.readers._folder_walk import without_doubles
+from pipeline.readers._image_kinds import ImageKind, find_image_kind
 from pipeline.readers.bags.bag_parts import group_parts, is_bag
 from pipeline.readers.files import (
+    BAG_METADATA,
     BAG_SUFFIXES,
     IMAGE_SUFFIXES,
     LOG_SUFFIXES,
     MARK_SUFFIXES,
+    RASTER_SUFFIXES,
     TILE_SUFFIXES,
     VIDEO_SUFFIXES,
     find_files,
@@ -76,6 +81,7 @@ _NO_POSITIONS = (
     "(--logs FILE), control points (refine.control_points) or a known length (refine.distances)"
 )
 _FOCAL_QUESTION = "whether they give the focal length (if not, add --camera FILE)"
+_NO_FOCAL_LENGTH = "missing: the focal length. Add more photos, or a calibration file: --camera FILE"
 _LOCAL_TIME = "unknown: these times are local, and not UTC"
 PhotoReader = Callable[[str], PhotoRecord]
 _LogReader = Callable[[str], FlightLog]
@@ -198,18 +204,27 @@ def describe(
         ((".parquet",), _describe_table),
         (VIDEO_SUFFIXES, describe_video_file),
         ((*LOG_SUFFIXES, *BAG_SUFFIXES, *TEXT_SUFFIXES), partial(_describe_text, reader)),
+        (_side_files.CALIBRATION_SUFFIXES, _side_files.describe_calibration),
+        ((*RASTER_SUFFIXES, *_side_files.GEOID_SUFFIXES), _side_files.describe_raster),
+        (_side_files.DRAWING_SUFFIXES, _side_files.describe_drawing),
     )
     files = find_files(source, (*IMAGE_SUFFIXES, *(suffix for suffixes, _ in kinds for suffix in suffixes)))
     images = _select_photos(files)
+    if all(find_image_kind(Path(image)) is not ImageKind.PHOTO for image in images):
+        images = []
+    if other_images := _describe_other_images(source, files):
+        return [other_images]
     masks = find_masks(images, None, [source]).files if images else ()
     out = [describe_photos(source, [read(image) for image in images])] if images else []
+    others_here = without_doubles(file for file in files if not (images and file.lower().endswith(IMAGE_SUFFIXES)))
     if masks:
         out[0]["masks"] = len(masks)
     for suffixes, describe_one in kinds:
         out += [
             _describe_file(describe_one, file, alone=len(files) == 1)
-            for file in files
+            for file in others_here
             if file.lower().endswith(suffixes)
+            and not file.endswith(BAG_METADATA)
             # Text files in a folder may be anything: only known formats count. One given by itself must be a log.
             and (file == source or not file.lower().endswith(TEXT_SUFFIXES) or is_known_format(file))
         ]
@@ -223,7 +238,7 @@ def describe(
         raise InputError(
             "E-INSPECT-01", "no file with a known format", where=source,
             found="a folder" if Path(source).is_dir() else Path(source).name,
-            expected="photos, .mrk, logs, bags, .srt, trajectories, videos, .las/.laz, .parquet, or a run folder",
+            expected="photos, logs, bags, videos, a calibration, tiles, rasters, outlines, tables, or a run folder",
             hint="if a log has another file extension, give the file itself, not its folder",
         )  # fmt: skip
     return out
@@ -231,7 +246,18 @@ def describe(
 
 def _select_photos(files: Sequence[str]) -> list[str]:
     images = {file for file in files if file.lower().endswith(IMAGE_SUFFIXES)}
-    return sorted(images - select_masks(images))
+    return without_doubles(images - select_masks(images))
+
+
+def _describe_other_images(source: str, files: Sequence[str]) -> dict[str, Any] | None:
+    """If a source has only masks, or only depth images."""
+    if not files or not all(file.lower().endswith(IMAGE_SUFFIXES) for file in files):
+        return None
+    if len(select_masks(files)) == len(files):
+        return {"kind": "masks", "source": source, "masks": len(files), "settings": ["ingest.masks"]}
+    if all(map(_side_files.is_depth_image, (files[0], files[-1]))):
+        return {"kind": "depth images", "source": source, "files": len(files), "settings": ["score.depth_images"]}
+    return None
 
 
 def _describe_text(reader: _LogReader, location: str) -> dict[str, Any]:
@@ -334,6 +360,9 @@ def advise(
     tracks = [item["source"] for item in found if item.get("positions") or item.get("local_poses")]
     logs = [item["source"] for item in found if item["source"] in tracks or item.get("attitudes")]
     taken = {"photos": photos, "videos": videos, "bags": bags, "logs": [name for name in logs if name not in bags]}
+    for option, setting in (("camera", "ingest.camera"), ("lidar", "score.lidar")):
+        fitting = [item["source"] for item in found if setting in item.get("settings", ())]
+        taken[option] = fitting if len(fitting) == 1 else []
     options = " ".join(f"--{option} {shlex.quote(str(name))}" for option, names in taken.items() for name in names)
     if not (photos or videos or bags):
         return (
@@ -348,6 +377,9 @@ def advise(
         if (error := missing_package_error(raised) if isinstance(raised, ModuleNotFoundError) else raised) is None:
             raise
         return ["not ready: " + "; ".join(filter(None, (error.message, error.found, error.hint)))]
+    if taken["camera"]:
+        unknown = [question for question in unknown if question != _FOCAL_QUESTION]
+        obstacle = "" if obstacle == _NO_FOCAL_LENGTH else obstacle
     questions = "; ".join(["whether the images overlap and show enough detail", *unknown])
     return notes + (
         [obstacle]
@@ -408,7 +440,7 @@ def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader
     unknown += [] if has_position.all() else ["whether they give the missing positions"]
     if any(r.camera and r.camera.is_guess for r in usable) and not any(line.log.cameras for line in streams):
         if len(usable) < _LEAST_TO_ORIENT:
-            return "missing: the focal length. Add more photos, or a calibration file: --camera FILE", [], []
+            return _NO_FOCAL_LENGTH, [], []
         unknown.append(_FOCAL_QUESTION)
     notes = tabulate_offers(placed.choices) if streams or marks else []
     notes += [f"note: {text}" for text in placed.notes]
@@ -475,6 +507,7 @@ def _describe_tile(location: str) -> dict[str, Any]:
         "crs": crs,
         "lower": [float(value) for value in header.mins],
         "upper": [float(value) for value in header.maxs],
+        "settings": ["score.lidar", "refine.reference"],
         "problem": problem,
     }
 

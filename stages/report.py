@@ -11,15 +11,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pipeline.engine.facts import ReportFacts
+from pipeline.engine.lineage import FOR_LATER_STAGES
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import pluralize
 from pipeline.engine.run_folder import ORTHOPHOTO_FILE
+from pipeline.engine.runner import IGNORED_KEYS
 from pipeline.engine.stage import Context
 from pipeline.readers.files import is_url
 from pipeline.report.letterhead import load_letterhead
 from pipeline.report.overlays import check_overlays, load_overlays
 from pipeline.report.run_data import RunData
 from stages.runs.archived_runs import describe_earlier_points
+from stages.runs.registry import CONFIG_MODELS
 from stages.runs.results import has_dense_points
 from stages.runs.settings import ReportConfig
 from stages.runs.workflow import temperature_settings
@@ -41,7 +44,7 @@ def run(config: ReportConfig, context: Context) -> str:
         records.pop("dense", None)
     if differences := describe_earlier_points(records):
         records["fuse"] = {**records["fuse"], "warnings": [*records["fuse"]["warnings"], *differences]}
-    _show_crs_of_points(context, records)
+    records = {name: _restate_settings(name, records) for name in records}
     paths = {name: path for name, path in paths.items() if path.exists()}
     run_data = RunData(paths, records, temperature_settings(context.configuration))
     if points := run_data.dense_points or run_data.points:
@@ -78,12 +81,20 @@ def preflight(config: ReportConfig, _setting: Callable[[str], Any], _ingested: M
     check_overlays(config.overlays)
 
 
-def _show_crs_of_points(context: Context, records: dict[str, Mapping[str, Any]]) -> None:
-    """Ingest does not run again for a new `ingest.crs`, so its record may have an earlier one than the points."""
-    used, config = records.get("fuse", {}).get("parts", {}).get("ingest.crs"), records.get("ingest", {}).get("config")
-    if used and config and config["crs"]["value"] != used:
-        crs = {"value": used, "from": context.configuration.origins["ingest.crs"]}
-        records["ingest"] = {**records["ingest"], "config": {**config, "crs": crs}}
+def _restate_settings(stage: str, records: Mapping[str, Mapping[str, Any]]) -> Mapping[str, Any]:
+    """The record of a stage with the settings that decide the map, however and whenever they were given."""
+    defaults = CONFIG_MODELS[stage].model_construct().model_dump(mode="json")
+    of_points = records.get("fuse", {}).get("parts", {})
+    settings = {}
+    for key, entry in records[stage]["config"].items():
+        value = entry["value"]
+        if f"{stage}.{key}" in FOR_LATER_STAGES:
+            # Their own stage does not run again for them, so its record may have earlier values than the points.
+            value = of_points.get(f"{stage}.{key}", value)
+        is_default = value == defaults.get(key) or entry == {"value": value, "from": "default"}
+        if key not in IGNORED_KEYS:
+            settings[key] = {"value": value, "from": "default" if is_default else "set"}
+    return {**records[stage], "config": settings}
 
 
 def _write_map(run_data: RunData, title: str | None, folder: Path) -> Section:

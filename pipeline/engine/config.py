@@ -8,6 +8,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import StrEnum
 from pathlib import Path
 from typing import Any, Literal, cast, get_args, get_origin
 
@@ -31,6 +32,14 @@ _WINDOWS_ROOT = re.compile(r"[A-Za-z]:[\\/]|\\\\")
 
 
 @dataclass(frozen=True, slots=True)
+class WorkflowSource:
+    """What a workflow began with, before any setting was given by hand."""
+
+    file: str  # absolute; empty for the options of a command
+    sections: Sections  # as far as they come from that file
+
+
+@dataclass(frozen=True, slots=True)
 class Configuration:
     """The resolved configuration of a run."""
 
@@ -38,6 +47,11 @@ class Configuration:
     # Source of each "section.key": default, run folder, command line, or the name of the workflow file
     origins: Mapping[str, str]
     overrides: Mapping[str, Mapping[str, Any]]  # values that are not defaults, with absolute paths
+    source: WorkflowSource | None = None  # None if it continues the stored workflow
+
+    def is_by_hand(self, key: str) -> bool:
+        """Whether this command has given "section.key" beside the workflow."""
+        return self.origins.get(key) in ("command line", "Python")
 
     def value(self, key: str) -> Any:
         """The value of "section.key"; None if the workflow has no such section."""
@@ -149,7 +163,7 @@ def resolve_configuration(layers: Iterable[tuple[str, Sections]], models: Config
         if name not in given:
             continue
         _check_keys(name, given[name], model, origins)
-        given[name] = _drop_unset(given[name], model)
+        given[name] = _lower_choices(_drop_unset(given[name], model), model)
         origins |= {f"{name}.{key}": "default" for key in model.model_fields if key not in given[name]}
         try:
             resolved[name] = model.model_validate(given[name])
@@ -170,6 +184,30 @@ def _drop_unset(section: Mapping[str, Any], model: type[BaseModel]) -> dict[str,
         elif table := {name: one for name, one in value.items() if not _is_unset(one)}:
             kept[key] = table
     return kept
+
+
+def _lower_choices(value: Any, annotation: Any) -> Any:
+    """A value with the names of choices in small letters, also in its lists and tables."""
+    if isinstance(value, Mapping):
+        fields = _list_annotations(annotation)
+        return {key: _lower_choices(item, fields.get(key)) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_lower_choices(item, annotation) for item in value]
+    return value.lower() if isinstance(value, str) and value.lower() in _list_choices(annotation) else value
+
+
+def _list_choices(annotation: Any) -> set[Any]:
+    if get_origin(annotation) is Literal:
+        return set(get_args(annotation))
+    if isinstance(annotation, type) and issubclass(annotation, StrEnum):
+        return set(annotation)
+    return set().union(*map(_list_choices, get_args(annotation)))
+
+
+def _list_annotations(annotation: Any) -> dict[str, Any]:
+    """Those of the keys of a table."""
+    tables = (kind for kind in _types(annotation) if issubclass(kind, BaseModel))
+    return {key: field.annotation for table in tables for key, field in table.model_fields.items()}
 
 
 def _is_unset(value: Any) -> bool:
@@ -281,8 +319,7 @@ def _has_stray_flag(value: Any, annotation: Any) -> bool:
     """Whether true or false stands where its key takes neither, also in lists and tables."""
     types = _types(annotation)
     if isinstance(value, Mapping):
-        tables = (one for one in types if issubclass(one, BaseModel))
-        inner = {key: field.annotation for table in tables for key, field in table.model_fields.items()}
+        inner = _list_annotations(annotation)
         return any(_has_stray_flag(item, inner.get(key, annotation)) for key, item in value.items())
     if isinstance(value, list):
         return any(_has_stray_flag(item, annotation) for item in value)

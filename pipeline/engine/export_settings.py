@@ -39,6 +39,11 @@ class Product(StrEnum):
     WEBMAP = "webmap"
     DEPTHS = "depths"
 
+    @classmethod
+    def _missing_(cls, value: object) -> Product | None:
+        """Takes any letter case."""
+        return cls.__members__.get(str(value).upper())
+
 
 class Index(StrEnum):
     """The vegetation indices."""

@@ -45,6 +45,7 @@ def read_manifest(path: Path) -> dict[str, Any] | None:
         return _from_format_1(records)
     if (program, version) != (PROGRAM, MANIFEST_VERSION) or not _holds_tables(content.get("workflow")):
         return None
+    _drop_damaged_notes(content)
     if _paths_were_replaced(records):
         records = {
             stage: with_checksum({**record, "key": digest_json(record["parts"])})
@@ -53,6 +54,16 @@ def read_manifest(path: Path) -> dict[str, Any] | None:
         }
     # Without its damaged record, a stage runs again.
     return {**content, "stages": {stage: record for stage, record in records.items() if _has_valid_checksum(record)}}
+
+
+def _drop_damaged_notes(content: dict[str, Any]) -> None:
+    """The next command that stores a workflow writes these two keys again."""
+    source = content.get("source")
+    if not (isinstance(source, dict) and isinstance(source.get("file"), str) and _holds_tables(source.get("sections"))):
+        content.pop("source", None)
+    unused = content.get("unused")
+    if not (isinstance(unused, list) and all(isinstance(name, str) for name in unused)):
+        content.pop("unused", None)
 
 
 def with_checksum(record: Mapping[str, Any]) -> Record:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from filelock import FileLock
@@ -86,3 +86,13 @@ class OutputFolder:
         target.parent.mkdir(parents=True, exist_ok=True)
         move(file, target)
         sync(target.parent)
+
+    def remove(self, name: str) -> None:
+        """Deletes a file, and its folder if that is empty then."""
+        if not self._local:
+            with suppress(FileNotFoundError):
+                call_storage(self.locate(name), lambda: self._system.rm_file(f"{self._root}/{name}"))
+            return
+        (self._local / name).unlink(missing_ok=True)
+        with suppress(OSError):
+            (self._local / name).parent.rmdir()

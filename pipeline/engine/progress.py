@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TextIO, TypeVar
 
+from pipeline.engine._workflow_hints import list_workflow_lines
 from pipeline.engine.terminal import fit_to_terminal, is_brief
 
 Item = TypeVar("Item")
@@ -119,7 +120,8 @@ class ProgressReporter:
         return not self._listener and is_brief(self._stream)
 
     def print_message(self, text: str) -> None:
-        """Prints one line."""
+        """Prints one line, and those of the workflow file that it proposes."""
+        text = "\n".join([text, *list_workflow_lines(text)])
         if self._listener:
             self._listener(text)
         elif self._console:

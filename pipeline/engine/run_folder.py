@@ -8,14 +8,16 @@ import shutil
 import sys
 import threading
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import asdict
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from filelock import FileLock, Timeout
 
+from pipeline.engine.config import WorkflowSource
 from pipeline.engine.digests import FileDigests, digest_json
 from pipeline.engine.errors import ResourceError, UsageError
 from pipeline.engine.facts import RunFacts
@@ -40,15 +42,25 @@ DENSE_DEPTH, DENSE_POINTS, DENSE_SKY, DENSE_LOCAL = "depth", "points", "sky", "l
 # The raster in `products/orthophoto`.
 ORTHOPHOTO_FILE = "orthophoto.tif"
 _FORMAT_1_SUFFIXES = frozenset({".parquet", ".json", ".html", ".jpg", ".png", ".npy", ".npz"})
+# Later stages would read these wherever they exist. A product is made again by whatever needs it.
+_USED_ONLY_IF_NAMED = ("dense", "score", "sensitivity")
 # Stages run side by side, and each commit writes the whole manifest.
 _COMMITTING = threading.Lock()
 
 
 class RunFolder:
-    """A folder with one run; `lock` creates it if it is missing."""
+    """A folder with one run; `lock` creates it if it is missing.
 
-    def __init__(self, root: Path) -> None:
+    Results that its workflow no longer names stay on the disk. They are hidden, unless it `shows_unused`.
+    """
+
+    def __init__(self, root: Path, *, shows_unused: bool = False) -> None:
         self.root = root.absolute()
+        self.shows_unused = shows_unused
+
+    def reopen(self) -> RunFolder:
+        """The same run as it is on the disk now."""
+        return RunFolder(self.root, shows_unused=self.shows_unused)
 
     @property
     def cache(self) -> Path:
@@ -61,23 +73,50 @@ class RunFolder:
         return FileDigests(self.cache / "digests.json")
 
     @cached_property
-    def manifest(self) -> dict[str, Any]:
-        """The content of manifest.json; empty if this is not a run folder."""
+    def _stored(self) -> dict[str, Any]:
         return read_manifest(self.root / MANIFEST) or {}
+
+    @cached_property
+    def manifest(self) -> dict[str, Any]:
+        """The content of manifest.json, without the records of unused stages; empty if this is not a run folder."""
+        return self._hide_unused()
+
+    def _hide_unused(self) -> dict[str, Any]:
+        if not self.unused_stages:
+            return self._stored
+        used = {name: record for name, record in self._stored["stages"].items() if name not in self.unused_stages}
+        return self._stored | {"stages": used}
+
+    @property
+    def unused_stages(self) -> Sequence[str]:
+        """The stages whose results are hidden."""
+        listed = () if self.shows_unused else self._stored.get("unused", ())
+        return [name for name in listed if name in self._stored["stages"]]
+
+    def is_unused(self, output: str) -> bool:
+        """Whether a table or dataset is one of these results."""
+        return any(output in self._stored["stages"][name]["outputs"] for name in self.unused_stages)
 
     @property
     def workflow(self) -> dict[str, dict[str, Any]]:
         """The configuration of the last run without default values, by section. Paths follow a moved project."""
+        return dict(self._follow_move(self.manifest.get("workflow", {})))
+
+    @property
+    def source(self) -> WorkflowSource:
+        """The file that this configuration comes from. Earlier versions did not record it."""
+        stored = self._follow_move(self.manifest.get("source", {}))
+        return WorkflowSource(stored.get("file", ""), stored.get("sections", {}))
+
+    def _follow_move(self, value: Any) -> Any:
+        if isinstance(value, dict):
+            return {key: self._follow_move(item) for key, item in value.items()}
+        if isinstance(value, list):
+            return [*map(self._follow_move, value)]
+        if not isinstance(value, str):
+            return value
         root = self.root.resolve()
-
-        def follow(value: Any) -> Any:
-            if isinstance(value, dict):
-                return {key: follow(one) for key, one in value.items()}
-            if isinstance(value, list):
-                return [*map(follow, value)]
-            return follow_move(value, self.manifest.get("root", str(root)), root) if isinstance(value, str) else value
-
-        return dict(follow(self.manifest.get("workflow", {})))
+        return follow_move(value, self.manifest.get("root", str(root)), root)
 
     @property
     def facts(self) -> RunFacts:
@@ -169,16 +208,18 @@ class RunFolder:
             ) from error
         with locks, lock:
             # Another process may have written it since.
+            self.__dict__.pop("_stored", None)
             self.__dict__.pop("manifest", None)
             if not self.manifest:
-                self._write_manifest({}, {})
+                self._update_manifest()
             for pending in sorted((self.root / STATE_FOLDER / "pending").glob("*")):
                 self._publish(pending)
             yield
 
-    def save_workflow(self, sections: Mapping[str, Mapping[str, Any]]) -> None:
+    def save_workflow(self, sections: Mapping[str, Mapping[str, Any]], source: WorkflowSource | None = None) -> None:
         """Stores the configuration for later commands on this run folder."""
-        self._write_manifest(sections, self.manifest["stages"])
+        unused = [name for name in _USED_ONLY_IF_NAMED if name in self._stored["stages"] and name not in sections]
+        self._update_manifest(workflow=sections, source=asdict(source or self.source), unused=unused)
 
     def create_work_folder(self, stage: str, key: str) -> Path:
         """A folder for unfinished outputs; a run with the same key continues them."""
@@ -237,7 +278,7 @@ class RunFolder:
         replaced = self.root / STATE_FOLDER / "replaced"
         if (pending / RECORD_FILE).exists():
             record = json.loads((pending / RECORD_FILE).read_text(encoding="utf-8"))
-            before = (self.stage_record(stage) or {}).get("outputs", {})
+            before = self._stored["stages"].get(stage, {}).get("outputs", {})
             for name in record["outputs"]:
                 made, place = pending / output_name(name), self.output_path(name)
                 if not made.exists():
@@ -253,7 +294,7 @@ class RunFolder:
                 self.digests.rename_folder(made, place)
             for parent in {self.root, *(self.output_path(name).parent for name in record["outputs"])}:
                 sync(parent)
-            self._write_manifest(self.workflow, {**self.manifest["stages"], stage: record})
+            self._update_manifest(stages={**self._stored["stages"], stage: record})
         shutil.rmtree(pending)
         shutil.rmtree(replaced, ignore_errors=True)
         return moved
@@ -283,18 +324,22 @@ class RunFolder:
                 path.rename(target)
         return moved
 
-    def _write_manifest(self, workflow: Mapping[str, Any], stages: Mapping[str, Any]) -> None:
+    def _update_manifest(self, **changes: Any) -> None:
         manifest = {
             "program": PROGRAM,
             "schema": MANIFEST_VERSION,
             "versions": installed_versions(),
             "root": str(self.root.resolve()),
-            "workflow": workflow,
-            "stages": stages,
+            "workflow": self.workflow,
+            "source": asdict(self.source),
+            "unused": self._stored.get("unused", []),
+            "stages": self._stored.get("stages", {}),
+            **changes,
         }
-        if manifest != self.manifest:
+        if manifest != self._stored:
             write_json(self.root / MANIFEST, manifest, self.root / STATE_FOLDER / MANIFEST)
-            self.manifest = json.loads(json_text(manifest))
+            self._stored = json.loads(json_text(manifest))
+            self.manifest = self._hide_unused()
 
 
 def output_name(name: str) -> str:

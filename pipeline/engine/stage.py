@@ -132,7 +132,8 @@ class Context(Work):
     def input_path(self, name: str) -> Path:
         """The path of an input: a file for a table, a folder for a dataset."""
         _check_declared(name, self.stage.inputs)
-        if any(name in self.folder.manifest["stages"][stage]["outputs"] for stage in self.left_out):
+        is_outdated = any(name in self.folder.manifest["stages"][stage]["outputs"] for stage in self.left_out)
+        if is_outdated or self.folder.is_unused(name):
             return self.work / "left_out" / output_name(name)
         return self.folder.output_path(name)
 

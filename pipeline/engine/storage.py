@@ -122,13 +122,13 @@ def refuse_url(location: str | os.PathLike[str], hint: str = "use a folder on a 
         )  # fmt: skip
 
 
-def follow_move(path: str, old_root: str, new_root: Path) -> str:
-    """The place of a path or a glob that has moved along with a folder; else the path itself."""
+def follow_move(path: str, old_root: str, new_root: Path, *, or_copy: bool = False) -> str:
+    """The place of a path or a glob that has moved along with a folder, `or_copy`; else the path itself."""
 
     def exists(name: str) -> bool:
         return os.path.lexists(name) or any(glob.iglob(name, recursive=True))  # noqa: PTH207 - a whole pattern
 
-    if old_root != str(new_root) and Path(path).is_absolute() and not exists(path):
+    if old_root != str(new_root) and Path(path).is_absolute() and (or_copy or not exists(path)):
         # Raised for two drives of Windows.
         with suppress(ValueError):
             moved = os.path.normpath(new_root / os.path.relpath(path, old_root))

@@ -12,7 +12,7 @@ class TemporaryRun(RunFolder):
     """Stages run in it as in any run folder. They read the results of `base`, which stays as it is."""
 
     def __init__(self, base: RunFolder, scratch: Path) -> None:
-        super().__init__(base.root)
+        super().__init__(base.root, shows_unused=base.shows_unused)
         self.digests = base.digests
         self.manifest = {"stages": {}} | base.manifest
         self._base = base

@@ -25,8 +25,8 @@ _COLOURS = {
 }
 # An indent, and a label that ends with two spaces or more.
 _LABEL = re.compile(r" *(\S+( \S+){0,3}  +)?")
-# A command is copied, so no line break may cut it.
-_COMMAND = re.compile(r"(?<=:) +(?=epitransfer \w)")
+# A command or a line of a workflow is copied, so no line break may cut it.
+_COMMAND = re.compile(r"(?<=:) +(?=epitransfer \w)|(?<=\]:) (?=[\w.]+ = )")
 # Neither may one cut a number from its sigma or its unit.
 _IN_FIGURE = re.compile(r"(?<=\d) (?=[±%]|m\b)|(?<=±) ")
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -49,6 +49,11 @@ _PARTITIONED = replace(
 # Readers take the ids for numbers or dates if all folders allow that. This one, without points, does not.
 _TEXT_PARTITION = "points/flight_id=none/points.parquet"
 _SURELY_TEXT = re.compile(r"(?i)(?!inf|nan|epoch)[a-z].*|\d{8}-[0-9a-f]{10}")
+# The beginnings of the photos' digests, by which a flight that has grown knows its earlier self.
+_PHOTOS_KEY = b"epitransfer:photos"
+_DIGEST_LENGTH = 12
+# A log may correct the time zone of the photos.
+_SAME_DAY_NS = 24 * 3600 * 10**9
 _Row = dict[str, Any]
 
 
@@ -71,12 +76,20 @@ class FlightDataset:
         self.rows[flight_id] = row | self._read_footer(row["file"])[0]
         return bool(self.rows[flight_id]["key"] == key)
 
-    def add(self, points: PointDataset, key: str, verdict: Judgement | None, errors: Assessment) -> None:
-        """Adds or replaces a flight. The first one gives the dataset its CRS, which the others must have."""
+    def add(
+        self,
+        points: PointDataset,
+        key: str,
+        verdict: Judgement | None,
+        errors: Assessment,
+        photos: Collection[str] = (),
+    ) -> None:
+        """Adds or replaces a flight, with the digests of its `photos`. The first one gives the dataset its CRS."""
         self.crs = self.crs or points.crs
         label, file = require(points.label), self._scratch / "points.parquet"
         row = _describe_flight(points, verdict, errors) | {"key": key}
         self._read_json(_name_item(label.flight_id))
+        tags = {_ROW_KEY: json.dumps(row), _PHOTOS_KEY: " ".join(sorted(_shorten_digests(photos)))}
         self._upgrade_files()
         if not any(map(_SURELY_TEXT.fullmatch, [label.flight_id, *self.rows])):
             with PointsWriter(file, self.crs, points.bounds, _PARTITIONED, tags={_ROW_KEY: "{}"}):
@@ -84,12 +97,33 @@ class FlightDataset:
             self._folder.put(file, _TEXT_PARTITION)
         with PointsWriter(
             file, self.crs, points.bounds, _PARTITIONED, verdict,
-            epoch=points.epoch, is_portable=True, label=label, tags={_ROW_KEY: json.dumps(row)},
+            epoch=points.epoch, is_portable=True, label=label, tags=tags,
         ) as writer:  # fmt: skip
             for table in join_row_groups(points.tables()):
                 writer.write(table)
         self.rows[label.flight_id] = row | {"bytes": file.stat().st_size}
         self._folder.put(file, row["file"])
+
+    def remove_outgrown(self, flight_id: str, photos: Collection[str], spared: Collection[str]) -> list[str]:
+        """Deletes the flights that had only some of these photos, unless a user named them; returns their ids."""
+        time_ns = self.rows[flight_id]["first_time"] or 0
+        outgrown = [
+            other
+            for other, row in self.rows.items()
+            if other not in spared
+            and abs((row["first_time"] or 0) - time_ns) < _SAME_DAY_NS
+            and _has_automatic_id(row)
+            and set() < self._read_photos(row["file"]) < _shorten_digests(photos)
+        ]
+        for other in outgrown:
+            self._read_json(_name_item(other))
+            self._folder.remove(_name_item(other))
+            self._folder.remove(self.rows.pop(other)["file"])
+        return outgrown
+
+    def _read_photos(self, name: str) -> set[str]:
+        with open_file(self._folder.locate(name)) as stream:
+            return set(pq.read_metadata(stream).metadata.get(_PHOTOS_KEY, b"").decode().split())
 
     def write_catalogue(self) -> None:
         """Brings the STAC items, the table and the collection up to date with the points."""
@@ -180,6 +214,14 @@ class FlightDataset:
             "E-COLLECT-01", "a file in the dataset is damaged, or collect did not write it",
             where=self._folder.locate(name), hint="move it away, or choose another folder",
         )  # fmt: skip
+
+
+def _shorten_digests(digests: Iterable[str]) -> set[str]:
+    return {digest[:_DIGEST_LENGTH] for digest in digests}
+
+
+def _has_automatic_id(row: _Row) -> bool:
+    return any(row["flight_id"].endswith(f"-{photos['sha256'][:10]}") for photos in json.loads(row["inputs"])[:1])
 
 
 def _is_earlier_table(schema: pa.Schema) -> bool:

@@ -78,7 +78,8 @@ class ExportRecords:
         return _RECORD.validate_python({**stored, "files": files})
 
     def _locate(self, name: str, stored: Mapping[str, Any]) -> Path:
-        return self._root / follow_move(name, stored.get("root", str(self._root)), self._root)
+        # In a copy of a whole project, the copied exports are those of the copied run.
+        return self._root / follow_move(name, stored.get("root", str(self._root)), self._root, or_copy=True)
 
     def _to_json(self, record: ExportRecord) -> dict[str, Any]:
         files = {self._name(path): {"sha256": one.sha256, "size": one.size} for path, one in record.files.items()}

@@ -47,9 +47,12 @@ class CacheEntry:
         kind = _digest((processor, versions, settings, arguments)).hex()[:20]
         name = f"{function.__module__}.{function.__name__}-{kind}.bin"
         package = Path(inspect.getfile(function)).parent
-        own = Path(numba.config.CACHE_DIR or package / "__pycache__")
-        users = platformdirs.user_cache_path("epitransfer", appauthor=False) / "kernels" / _digest(package).hex()[:12]
-        return cls((own / name, users / name), _digest((compiler, _describe((function, arguments), (), set()))))
+        paths = [Path(numba.config.CACHE_DIR or package / "__pycache__") / name]
+        # A batch job may have no home folder.
+        with suppress(RuntimeError):
+            users = platformdirs.user_cache_path("epitransfer", appauthor=False).expanduser()
+            paths.append(users / "kernels" / _digest(package).hex()[:12] / name)
+        return cls(tuple(paths), _digest((compiler, _describe((function, arguments), (), set()))))
 
     def read(self) -> bytes | None:
         """The code, unless it is missing, damaged or out of date."""

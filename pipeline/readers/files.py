@@ -23,8 +23,8 @@ import yaml
 from pipeline.engine.digests import common_folder
 from pipeline.engine.errors import InputError, ResourceError
 from pipeline.engine.extras import missing_package_error
-from pipeline.engine.run_folder import STATE_FOLDER
 from pipeline.engine.storage import call_storage, find_filesystem, is_missing, open_file
+from pipeline.readers._folder_walk import EntryKind, is_hidden, walk_folder, without_doubles
 from pipeline.readers.mask_names import MASK_SUFFIXES, is_mask, select_masks
 
 IMAGE_SUFFIXES = (".jpg", ".jpeg", ".tif", ".tiff", ".png")
@@ -98,7 +98,7 @@ def find_images(photos: str | Sequence[str]) -> list[str]:
     """Sorted locations of all images but masks in a path, folder (with subfolders), glob, URL, or list of these."""
     named = as_list(photos)
     files = {location for name in named for location in find_files(name, IMAGE_SUFFIXES)}
-    found = sorted(files - select_masks(files), key=numbered)
+    found = sorted(without_doubles(files - select_masks(files)), key=numbered)
     if not found:
         raise InputError(
             "E-PHOTOS-01", "no photos", where=", ".join(named) or "ingest.photos",
@@ -143,21 +143,22 @@ def _absolute(location: str) -> str:
 def find_files(name: str, suffixes: Sequence[str]) -> list[str]:
     """Files with one of the suffixes in a folder, glob or URL; a path to a single file may have any suffix.
 
-    Hidden files are ignored, such as "._DJI_0001.JPG" from macOS. So are run folders within a local folder.
+    Hidden files, thumbnails and bins are ignored. So are run folders within a local folder.
     """
     if is_url(name):
         return _find_remote(name, suffixes)
     path = Path(name)
     try:
         if path.is_dir():
-            return [str(file) for file in _walk(path) if _has_suffix(file.relative_to(path).parts, suffixes)]
+            files = sorted(file for file, kind in walk_folder(path) if kind is EntryKind.INPUT)
+            return [str(file) for file in files if _has_suffix((file.name,), suffixes)]
         if path.exists():
             return [name]
         if any(mark in name for mark in _GLOB_CHARACTERS):
             hits = _glob(path)
             return [str(hit) for hit in hits if hit.is_file() and _has_suffix(hit.parts[-1:], suffixes)]
     except OSError as error:
-        raise source_error(name, error) from error
+        raise source_error(str(error.filename or name), error) from error
     raise source_error(name, FileNotFoundError("no such file or folder"))
 
 
@@ -218,21 +219,11 @@ def _glob(pattern: Path) -> list[Path]:
     """The hits of a pattern. Folders that exist are no part of it, even if they are named "Site [2]"."""
     folder = next((parent for parent in pattern.parents if parent.is_dir()), Path(pattern.anchor))
     hits = glob.glob(str(pattern.relative_to(folder)), root_dir=folder, recursive=True)  # noqa: PTH207 - skips hidden
-    return [folder / hit for hit in hits]
+    return [folder / hit for hit in hits if not any(map(is_hidden, {*Path(hit).parts} - {*pattern.parts}))]
 
 
 def _has_suffix(parts: Sequence[str], suffixes: Sequence[str]) -> bool:
-    return parts[-1].lower().endswith(tuple(suffixes)) and not any(part.startswith(".") for part in parts)
-
-
-def _walk(folder: Path) -> Iterator[Path]:
-    """All files below a folder. Unlike Path.rglob, raises an error for unreadable folders."""
-    for entry in _list_folder(folder):
-        if entry.is_dir() and not entry.is_symlink():
-            if not entry.name.startswith(".") and not os.path.lexists(entry / STATE_FOLDER):
-                yield from _walk(entry)
-        elif entry.is_file():
-            yield entry
+    return parts[-1].lower().endswith(tuple(suffixes)) and not any(map(is_hidden, parts))
 
 
 def _list_folder(folder: Path) -> list[Path]:
@@ -270,7 +261,8 @@ def _list_remote(name: str, suffixes: Sequence[str]) -> list[str]:
             hits = system.glob(path)
         else:
             return [name]
-    return [str(system.unstrip_protocol(hit)) for hit in hits if _has_suffix((PurePosixPath(hit).name,), suffixes)]
+    visible = (hit for hit in hits if not any(map(is_hidden, {*hit.split("/")} - {*path.split("/")})))
+    return [str(system.unstrip_protocol(hit)) for hit in visible if hit.lower().endswith(tuple(suffixes))]
 
 
 @contextmanager
@@ -434,7 +426,9 @@ def find_logs(names: str | Sequence[str] | None) -> list[str]:
     folders = {name for name in as_list(names) if is_log_folder(name)}
     others = [hit for name in as_list(names) if name not in folders for hit in _dji_records(name) or [name]]
     hint = "if the log has another suffix, give the path of the file itself"
-    return sorted(folders | _find_each(others, (*LOG_SUFFIXES, *BAG_SUFFIXES), "E-LOG-02", "no log found", hint))
+    return without_doubles(
+        folders | _find_each(others, (*LOG_SUFFIXES, *BAG_SUFFIXES), "E-LOG-02", "no log found", hint)
+    )
 
 
 def _dji_records(name: str) -> list[str]:
@@ -451,14 +445,14 @@ def list_log_files(locations: Sequence[str]) -> list[str]:
     for location in locations:
         folder = Path(location)
         inside = not is_url(location) and folder.is_dir()
-        out += sorted(str(file) for file in folder.rglob("*") if file.is_file()) if inside else [location]
+        out += sorted(find_files(location, ("",))) if inside else [location]
     return out
 
 
 def find_videos(names: str | Sequence[str] | None) -> list[str]:
     """Finds videos, sorted, without duplicates."""
     hint = "use the drone's videos, with their .SRT files beside them"
-    return sorted(_find_each(as_list(names), VIDEO_SUFFIXES, "E-VIDEO-12", "no video found", hint))
+    return without_doubles(_find_each(as_list(names), VIDEO_SUFFIXES, "E-VIDEO-12", "no video found", hint))
 
 
 def _find_each(names: Sequence[str], suffixes: Sequence[str], code: str, message: str, hint: str) -> set[str]:
@@ -504,7 +498,7 @@ def find_reference_files(named: str | Sequence[str]) -> list[Path | str]:
     """The LiDAR tiles and rasters of heights that `refine.reference` names: paths, and URLs as texts."""
     hint = "check refine.reference; in a workflow file, paths start at the folder of that file"
     found = _find_each(as_list(named), (*TILE_SUFFIXES, *RASTER_SUFFIXES), "E-LIDAR-01", "no reference found", hint)
-    return [file if is_url(file) else Path(file).absolute() for file in sorted(found)]
+    return [file if is_url(file) else Path(file).absolute() for file in without_doubles(found)]
 
 
 def find_tiles(tiles: str | Sequence[str]) -> tuple[Path, ...]:
@@ -527,4 +521,5 @@ def find_tiles(tiles: str | Sequence[str]) -> tuple[Path, ...]:
                 hint="check score.lidar; in a workflow file, paths start at the folder of that file",
             )  # fmt: skip
         found.update(dict.fromkeys(match.absolute() for match in matches))
-    return tuple(found)
+    distinct = set(without_doubles(map(str, found)))
+    return tuple(tile for tile in found if str(tile) in distinct)

@@ -14,8 +14,8 @@ from pathlib import Path, PurePosixPath
 from pipeline.engine.errors import EpiTransferError
 from pipeline.engine.facts import UnusedInputs
 from pipeline.engine.progress import pluralize
-from pipeline.engine.run_folder import STATE_FOLDER
 from pipeline.engine.text_encodings import decode_text
+from pipeline.readers._folder_walk import EntryKind, walk_folder
 from pipeline.readers.files import (
     BAG_SUFFIXES,
     IMAGE_SUFFIXES,
@@ -58,7 +58,8 @@ class Reason(StrEnum):
     MASK = "perhaps a mask; to use it, save it beside its photo as NAME_mask.png"
     MARKS = "RTK exposure marks; to use them, put the file into the folder of its photos"
     PHOTO_FORMAT = "a photo in a format that is not read; convert it to JPEG or TIFF, with its tags"
-    LINK = "a link to a folder, or to nothing; give the folder itself"
+    LINK = "a link to nothing; restore its target, or delete it"
+    DOUBLE = "a link to what is read anyway, or to a folder above"
     PHOTO = "a picture that is not among the given photos"
     COPY = "a raw copy or a preview of another file"
     VIDEO = "a video or its subtitles; to map it, give it with --videos"
@@ -68,7 +69,7 @@ class Reason(StrEnum):
     CLOUD_FORMAT = "a point cloud in a format that is not read; convert it to LAS or LAZ"
     RASTER = "a raster beside LiDAR tiles; to use it, name the file itself"
     RUN = "a run folder"
-    HIDDEN = "hidden"
+    HIDDEN = "hidden, or the thumbnails or the bin of a file server"
     UNKNOWN = "not in a format that is read"
     COLUMN = "a column whose name is not known, or whose quantity another column gives"
 
@@ -79,6 +80,13 @@ _SUSPECT = frozenset({
     Reason.PHOTO_FORMAT, Reason.LINK, Reason.ARCHIVE, Reason.CLOUD_FORMAT,
 })  # fmt: skip
 _TABLES = {TableKind.CONTROL: Reason.CONTROL, TableKind.SURVEY: Reason.SURVEY, TableKind.LENGTHS: Reason.LENGTHS}
+_BY_KIND = {
+    EntryKind.HIDDEN: Reason.HIDDEN,
+    EntryKind.RUN: Reason.RUN,
+    EntryKind.DOUBLE: Reason.DOUBLE,
+    EntryKind.BROKEN_LINK: Reason.LINK,
+    EntryKind.SPECIAL: Reason.UNKNOWN,
+}
 # An input folder, something unused below it, and the reason if its place gives one.
 _Entry = tuple[str, str, Reason | None]
 
@@ -145,24 +153,13 @@ def _list_entries(folder: str, taken: Collection[str]) -> Iterator[tuple[str, Re
         files = find_files(folder, ("",))
         yield from ((one, None) for one in files if one not in taken and one.startswith(f"{folder.rstrip('/')}/"))
         return
-    entries = []
+    kinds: dict[Path, EntryKind] = {}
     with suppress(OSError):
-        entries = sorted(Path(folder).iterdir())
-    for entry in entries:
-        if _plain(str(entry)) in taken:
-            continue
-        if entry.name.startswith("."):
-            yield str(entry), Reason.HIDDEN
-        elif os.path.lexists(entry / STATE_FOLDER):
-            yield str(entry), Reason.RUN
-        elif os.path.isfile(entry):  # noqa: PTH113 - never raises
-            yield str(entry), None
-        elif entry.is_symlink():
-            yield str(entry), Reason.LINK
-        elif entry.is_dir():
-            yield from _list_entries(str(entry), taken)
-        else:
-            yield str(entry), Reason.UNKNOWN
+        kinds.update(walk_folder(Path(folder), lambda inner: _plain(str(inner)) in taken))
+    unused = [path for path in sorted(kinds) if _plain(str(path)) not in taken]
+    targets = set(map(os.path.realpath, taken if unused else ()))
+    for path in unused:
+        yield str(path), Reason.DOUBLE if os.path.realpath(path) in targets else _BY_KIND.get(kinds[path])
 
 
 def _find_reason(location: str, used_stems: Collection[str], videos: Collection[str]) -> Reason:

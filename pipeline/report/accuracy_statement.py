@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
+from pipeline.engine._workflow_hints import WORKFLOW_FILE
 from pipeline.engine.assessment import assess
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.lengths import label_lengths
@@ -32,7 +34,7 @@ def describe_accuracy(records: _Records) -> str:
 
 def describe_accuracy_in_lines(records: _Records, *, is_brief: bool = False, footer: Sequence[str] = ()) -> list[str]:
     """The same in lines of 80 columns. A brief text leaves out what does not fit on one screen with its `footer`."""
-    judgement, table, notes = _compose(records)
+    judgement, table, notes = _compose(records, WORKFLOW_FILE.get())
     if judgement is None:
         return []
     notes = [one for one in notes if not (is_brief and one.is_detail)]
@@ -57,7 +59,9 @@ def _list_verdict(judgement: Judgement, reasons: int) -> list[str]:
     return [verdict, *(f"  {text}" for text in texts or [judgement.meaning])]
 
 
-def _compose(records: _Records) -> tuple[Judgement | None, tuple[Row, ...], list[AccuracyNote]]:
+def _compose(
+    records: _Records, workflow: Path | None = None
+) -> tuple[Judgement | None, tuple[Row, ...], list[AccuracyNote]]:
     facts = RunFacts.from_records(records)
     judgement = judge_run(facts)
     if judgement is None or replaced_inputs(records, "fuse"):
@@ -68,7 +72,9 @@ def _compose(records: _Records) -> tuple[Judgement | None, tuple[Row, ...], list
     if overruled := find_overruled(facts):
         notes.append(AccuracyNote("Log", overruled))
     if found.within and not facts.dense and judgement.gaps and (judgement.gaps.with_points or 1.0) < _WELL_COVERED:
-        notes.append(AccuracyNote("Advice", "To measure more of the site, run again with --dense."))
+        remedy = f"add [dense] to {workflow.name}" if workflow else "run again with --dense"
+        notes.append(AccuracyNote("Advice", f"To measure more of the site, {remedy}."))
     if needs_control(facts, found):
-        notes.append(AccuracyNote("Advice", "To place the map better, set refine.control_points or --reference."))
+        keys = "control_points or reference in [refine]" if workflow else "refine.control_points or --reference"
+        notes.append(AccuracyNote("Advice", f"To place the map better, set {keys}."))
     return label_lengths((judgement, tabulate_accuracy(facts, found), notes), has_unit=found.has_unit)

@@ -21,6 +21,7 @@ from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_parameters
 from pipeline.rasters.ground_view import measure_ground_share
 from pipeline.report import error_figures, map_figures, photo_figures, summary
+from pipeline.report._folders import hide_folder
 from pipeline.report.figures import (
     MISSING,
     Figure,
@@ -323,7 +324,7 @@ def configuration_table(records: Mapping[str, Mapping[str, Any]]) -> ReportTable
     )
     note = "Bold: not the default."
     strong = frozenset((i, 1) for i, row in enumerate(rows) if row[2] != "default")
-    return ReportTable("Configuration", ("Setting", "Value", "Set by"), rows, note, strong, frozenset({1, 2}))
+    return ReportTable("Configuration", ("Setting", "Value", "Origin"), rows, note, strong, frozenset({1, 2}))
 
 
 def _format_setting(value: Any) -> str:
@@ -335,7 +336,7 @@ def _format_setting(value: Any) -> str:
         return ", ".join(_format_setting(item) for item in value)
     if isinstance(value, dict):
         return ", ".join(f"{key} {_format_setting(item)}" for key, item in value.items())
-    return f"{value:g}" if isinstance(value, float) else str(value)
+    return f"{value:g}" if isinstance(value, float) else hide_folder(str(value))
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import struct
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from glob import escape
 from pathlib import Path
 
-from PIL.TiffImagePlugin import BITSPERSAMPLE, SAMPLESPERPIXEL, ImageFileDirectory_v2
-
 from pipeline.engine.errors import EpiTransferError
+from pipeline.readers._folder_walk import EntryKind, walk_folder, without_doubles
+from pipeline.readers._image_kinds import ImageKind, find_image_kind
 from pipeline.readers.files import (
     BAG_SUFFIXES,
     IMAGE_SUFFIXES,
@@ -33,14 +32,13 @@ from pipeline.readers.photos.photo_records import read_photo
 _OTHER, _OWN, _COPY, _RASTER = "", "exports of EpiTransfer", "second copies of photos", "rasters beside LiDAR tiles"
 # A web map and a dataset name the program in these files.
 _INDEX_FILES = ("index.html", "collection.json")
-# Tags of GeoTIFF: the size of a cell, a whole transform, and the metadata of GDAL.
-_PIXEL_SCALE, _TRANSFORM, _METADATA = 33550, 34264, 42112
+_IMAGE_KEYS = {ImageKind.PHOTO: "photos", ImageKind.HEIGHTS: _RASTER, ImageKind.MAP: _OTHER, ImageKind.EXPORT: _OWN}
 
 
 def find_inputs(folder: Path) -> tuple[dict[str, list[str]], dict[str, list[Path]]]:
     """The values by the key of a workflow, and the files that are left out by what they are."""
     found = defaultdict(list)
-    for path in _walk(folder) if folder.is_dir() else ():
+    for path in _list_files(folder) if folder.is_dir() else ():
         found[_find_key(path)].append(path.relative_to(folder))
     if len(found["camera"]) > 1:
         found[_OTHER] += found.pop("camera")
@@ -103,15 +101,21 @@ def _find_copies(folder: Path, photos: Sequence[Path]) -> list[Path]:
     return copies
 
 
-def _walk(folder: Path) -> Iterator[Path]:
-    """Without run folders, hidden files, and those that photos and videos find by themselves."""
-    for path in sorted(folder.iterdir()):
-        if path.name.startswith((".", "Makefile")) or path.suffix.lower() in (*MARK_SUFFIXES, ".srt"):
-            continue
-        if not path.is_dir() or is_log_folder(str(path)) or _is_export(path):
-            yield path
-        elif not (path / "manifest.json").exists() and not folder.resolve().is_relative_to(path.resolve()):
-            yield from _walk(path)
+def _list_files(folder: Path) -> list[Path]:
+    """Without run folders, our own two files, and those that photos and videos find by themselves."""
+    entries = walk_folder(folder, lambda inner: is_log_folder(str(inner)) or _is_export(inner) or _is_run(inner))
+    paths = sorted(map(Path, without_doubles(str(path) for path, kind in entries if kind is EntryKind.INPUT)))
+    return [
+        path
+        for path in paths
+        if not (path.name.startswith("Makefile") or _is_run(path))
+        and path.suffix.lower() not in (*MARK_SUFFIXES, ".srt", ".toml")
+    ]
+
+
+def _is_run(folder: Path) -> bool:
+    """Also one that was copied without its hidden files."""
+    return (folder / "manifest.json").exists()
 
 
 def _is_export(folder: Path) -> bool:
@@ -124,7 +128,7 @@ def _find_key(path: Path) -> str:
     """The setting that takes a file or a folder, or what else it is."""
     name = path.name.lower()
     if name.endswith(IMAGE_SUFFIXES):
-        return _find_image_key(path)
+        return _IMAGE_KEYS[find_image_kind(path)]
     if name.endswith(TILE_SUFFIXES):
         return _find_tile_key(path)
     if name.endswith(VIDEO_SUFFIXES):
@@ -134,20 +138,6 @@ def _find_key(path: Path) -> str:
     with suppress(EpiTransferError):
         return _find_log_key(path)
     return _OTHER
-
-
-def _find_image_key(path: Path) -> str:
-    # Pillow calls a file of another format a SyntaxError.
-    with suppress(OSError, SyntaxError, struct.error), path.open("rb") as file:
-        head = file.read(16)
-        tags = ImageFileDirectory_v2(head if b"+" in head[:4] else head[:8])
-        file.seek(tags.next)
-        tags.load(file)
-        if "epitransfer_version" in str(tags.get(_METADATA)):
-            return _OWN
-        if _PIXEL_SCALE in tags or _TRANSFORM in tags:
-            return _RASTER if tags.get(SAMPLESPERPIXEL, 1) == 1 and tags.get(BITSPERSAMPLE, (1,))[0] > 8 else _OTHER
-    return "photos"
 
 
 def _find_tile_key(path: Path) -> str:

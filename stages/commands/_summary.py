@@ -8,6 +8,8 @@ import sys
 from collections.abc import Collection, Sequence
 from pathlib import Path
 
+from pipeline.engine._acceptance import Acceptance
+from pipeline.engine._workflow_hints import WORKFLOW_FILE, format_workflow_line, format_workflow_paths
 from pipeline.engine.assessment import would_gain_by_tie
 from pipeline.engine.errors import quote
 from pipeline.engine.lengths import label_lengths
@@ -16,11 +18,14 @@ from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.terminal import VERBOSE
 from pipeline.engine.verdict import is_unusable
 from pipeline.report.accuracy_statement import describe_accuracy_in_lines
+from stages.runs._delivery import find_acceptance
 from stages.runs.workflow import stored_sections
 
 
-def summarize_run(folder: RunFolder, footer: Sequence[str] = ()) -> str:
+def summarize_run(folder: RunFolder, footer: Sequence[str] = (), acceptance: Acceptance | None = None) -> str:
     """The verdict, the table of accuracy and the coverage."""
+    if acceptance:
+        footer = [f"The map {'meets' if acceptance.is_accepted else 'fails'} [accept].", *footer]
     is_brief = not VERBOSE.is_set()
     return "\n".join(describe_accuracy_in_lines(folder.manifest["stages"], is_brief=is_brief, footer=footer))
 
@@ -39,23 +44,42 @@ def suggest_next(folder: RunFolder, stages: Collection[str], *, has_exports: boo
     if "report" in stages:
         lines.append(f"Open {_shorten(folder.output_path('report') / 'index.html')}")
     if "score" in stages and would_gain_by_tie(folder.facts):
-        lines.append(f"To put the map on the LiDAR: epitransfer run --out {run} {_name_reference(folder)}")
+        lines += _suggest_tie(folder).splitlines()
     elif "report" not in stages:
-        lines.append(f"For the report: epitransfer report {run}")
-    elif not has_exports and not is_unusable(folder.judgement):
+        lines.append(f"For the report: {_suggest_report(folder)}")
+    elif not has_exports and _is_fit(folder):
         product = " --product dense" if "dense" in stages else ""
         lines.append(f"For the points: epitransfer export {run}{product} --to points.laz")
     return lines
 
 
-def _name_reference(folder: RunFolder) -> str:
-    """The option that makes the tiles of the score the reference."""
-    tiles = stored_sections(folder)["score"]["lidar"]
-    tiles = [tiles] if isinstance(tiles, str) else tiles
-    tiles = [_shorten(one) for one in tiles]
-    if len(tiles) == 1:
-        return f"--reference {quote(tiles[0])}"
-    return f"--set {quote(f'refine.reference={json.dumps(tiles)}')}"
+def _is_fit(folder: RunFolder) -> bool:
+    acceptance = find_acceptance(folder)
+    return acceptance.is_accepted if acceptance else not is_unusable(folder.judgement)
+
+
+def _suggest_report(folder: RunFolder) -> str:
+    file = WORKFLOW_FILE.get()
+    if file and "report" not in folder.workflow:
+        return f"add [report] to {file.name}"
+    return f"epitransfer report {quote(_shorten(folder.root))}"
+
+
+def _suggest_tie(folder: RunFolder) -> str:
+    """The command, or the lines of the workflow file, that make the tiles of the score the reference."""
+    score = stored_sections(folder)["score"]
+    tiles = [score["lidar"]] if isinstance(score["lidar"], str) else score["lidar"]
+    if file := WORKFLOW_FILE.get():
+        lines = [format_workflow_line(file, "refine", "reference", format_workflow_paths(file, tiles))]
+        for key, value in score.items():
+            if key.startswith("lidar_"):
+                lines.append(format_workflow_line(file, "refine", key.replace("lidar", "reference"), json.dumps(value)))
+        return "\n  ".join(["To put the map on the LiDAR:", *lines])
+    tiles = [*map(_shorten, tiles)]
+    option = (
+        f"--set {quote(f'refine.reference={json.dumps(tiles)}')}" if tiles[1:] else f"--reference {quote(tiles[0])}"
+    )
+    return f"To put the map on the LiDAR: epitransfer run --out {quote(_shorten(folder.root))} {option}"
 
 
 def _shorten(path: Path | str) -> str:

@@ -17,6 +17,7 @@ import pyarrow as pa
 from pydantic import ValidationError
 from pyproj import CRS
 
+from pipeline.engine._acceptance import refuse_unaccepted
 from pipeline.engine.assessment import Assessment, assess
 from pipeline.engine.config import Sections, absolute_paths
 from pipeline.engine.errors import EpiTransferError, InputError, UsageError
@@ -35,9 +36,10 @@ from stages.commands.child_process import call_in_child
 from stages.commands.compare import write_comparison
 from stages.commands.export import export_product
 from stages.commands.marks import find_marks
-from stages.commands.run import judge_finished_run, named_inputs, run_workflow
+from stages.commands.run import accept_finished_run, judge_finished_run, named_inputs, run_workflow
 from stages.commands.run_volumes import measure_run
-from stages.runs.registry import CONFIG_MODELS, STAGES
+from stages.runs._delivery import find_acceptance
+from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
 from stages.runs.results import open_points
 from stages.runs.workflow import describe_staleness, stage_states, stored_configuration, stored_sections
 
@@ -82,7 +84,7 @@ def run(
 
     Give a workflow file, or sources, or neither to continue a run. `settings` has keys such as "match.spacing_px".
     `first` and `last` name stages. With `progress`, messages go to stderr instead of the logger "epitransfer".
-    With `strict`, an unusable map raises an `UnusableMapError`.
+    A map that fails `[accept]` raises an `UnusableMapError`; with `strict`, so does an unusable one.
     """
     work = partial(
         run_workflow,
@@ -94,7 +96,9 @@ def run(
         strict=strict, reference=_plain(reference),
     )  # fmt: skip
     records, exports = call_in_child(work, _listener(progress=progress))
-    judgement = judge_finished_run(RunFolder(_path(out)), records)
+    folder = RunFolder(_path(out))
+    judgement = judge_finished_run(folder, records)
+    refuse_unaccepted(accept_finished_run(folder, records), folder.root)
     if strict:
         refuse_unusable(judgement, _path(out))
     if exports:
@@ -120,6 +124,13 @@ class Run:
         """Whether the map can be relied on: "good", "check" or "unusable"; None before `fuse`."""
         with self._reading("fuse", "points") as folder:
             return judgement.verdict if (judgement := folder.judgement) else None
+
+    @property
+    def accepted(self) -> bool | None:
+        """Whether the map meets `[accept]` of its workflow; None without that section."""
+        with self._reading("fuse", "points") as folder:
+            acceptance = find_acceptance(folder)
+        return acceptance.is_accepted if acceptance else None
 
     @property
     def verdict_reasons(self) -> list[str]:
@@ -292,7 +303,7 @@ class Run:
     @contextmanager
     def _reading(self, stage: str, what: str) -> Iterator[RunFolder]:
         with _quietly():
-            folder = RunFolder(self.folder)
+            folder = RunFolder(self.folder, shows_unused=stage in OPTIONAL_STAGES)
             stored_sections(folder)
             if text := describe_staleness(folder, stage, what):
                 warnings.warn(text, StaleResultWarning, stacklevel=4)

@@ -10,17 +10,23 @@ import re
 import shutil
 import sys
 import tempfile
+from collections.abc import Mapping
+from contextlib import redirect_stdout
+from contextvars import copy_context
+from pathlib import Path
 from typing import Any
 
 import typer
 import typer.core
 import typer.main
 
+from pipeline.engine._workflow_hints import WORKFLOW_FILE, list_workflow_lines
 from pipeline.engine.errors import OUT_OF_MEMORY, EpiTransferError, ResourceError
 from pipeline.engine.executors import import_quickly, limit_threads
 from pipeline.engine.extras import missing_package_error
 from pipeline.engine.storage import refuse_url
 from pipeline.engine.terminal import VERBOSE, show
+from stages.commands._output import compose_answer, protect_streams
 
 # Name: (module, function or Typer app, help).
 COMMANDS: dict[str, tuple[str, str, str]] = {
@@ -82,6 +88,16 @@ def _apply_shared_options(
         VERBOSE.clear()
 
 
+_JSON_OPTION = typer.Typer(add_completion=False)
+
+
+@_JSON_OPTION.command()
+def _declare_json_option(
+    _: bool = typer.Option(False, "--json", expose_value=False, help="Print the result as one JSON object."),
+) -> None:
+    """No command gets its value: `run` looks for it in the arguments."""
+
+
 class _LazyCommand(typer.core.TyperCommand):
     """A command whose module is imported when it is called."""
 
@@ -96,13 +112,33 @@ class _LazyCommand(typer.core.TyperCommand):
             found = single
         command = typer.main.get_command(found)
         command.params += typer.main.get_command(_SHARED_OPTIONS).params
+        _add_json_option(command)
         context = command.make_context(info_name, args, parent=parent, **extra)
         _apply_shared_options(context.params.pop("verbose", False))
         for value in context.params.values():
             for one in value if isinstance(value, tuple | list) else (value,):
                 if isinstance(one, os.PathLike):
                     refuse_url(one)
+        WORKFLOW_FILE.set(_find_workflow_file(context.params))
         return context
+
+
+def _add_json_option(command: Any) -> None:
+    """For the commands that have no object of their own; `run` makes one of their lines."""
+    for leaf in getattr(command, "commands", {"": command}).values():
+        if not any("--json" in parameter.opts for parameter in leaf.params):
+            leaf.params += typer.main.get_command(_JSON_OPTION).params
+
+
+def _find_workflow_file(parameters: Mapping[str, Any]) -> Path | None:
+    """The one that a command is given, or that its run comes from."""
+    if workflow := parameters.get("workflow"):
+        return Path(workflow)
+    run = parameters.get("run") or parameters.get("out")
+    if not run or any(parameters.get(source) for source in ("photos", "bags", "videos")):
+        return None
+    file = import_quickly("pipeline.engine.run_folder").RunFolder(Path(run)).source.file
+    return Path(file) if os.path.lexists(file) else None
 
 
 class _CommandGroup(typer.core.TyperGroup):
@@ -125,16 +161,12 @@ class _CommandGroup(typer.core.TyperGroup):
                 formatter.write_dl([(name.ljust(width), COMMANDS[name][2]) for name in names])
 
     def invoke(self, ctx: Any) -> Any:
-        # Typer ends an interrupt without a message, and a closed pipe with the exit code of a bug.
+        # Typer ends an interrupt without a message.
         try:
             outcome = super().invoke(ctx)
             sys.stdout.flush()
         except KeyboardInterrupt as interrupt:
             raise typer.Abort from interrupt
-        except BrokenPipeError:
-            # The reader of our output is gone (`| head`).
-            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-            return 0
         return outcome
 
 
@@ -164,9 +196,7 @@ def _root(
 def main() -> None:
     """The console command `epitransfer`."""
     limit_threads()
-    # On Windows, files and pipes have a code page that lacks most letters. Elsewhere, a file name may be no UTF-8.
-    if isinstance(sys.stdout, io.TextIOWrapper) and (sys.stdout.encoding != "utf-8" or sys.stdout.errors == "strict"):
-        sys.stdout.reconfigure(errors="backslashreplace")
+    protect_streams()
     code = run(sys.argv[1:])
     # Else Python searches all objects for garbage several times before it ends.
     gc.freeze()
@@ -175,19 +205,32 @@ def main() -> None:
 
 def run(arguments: list[str]) -> int:
     """Runs a command line, without the program's name, and returns the exit code."""
+    if "--json" not in arguments:
+        return copy_context().run(_run_command, arguments)[0]
+    with redirect_stdout(io.StringIO()) as printed:
+        code, error = copy_context().run(_run_command, arguments)
+    try:
+        typer.echo(compose_answer(printed.getvalue(), code, error))
+    except OSError as failure:
+        return _print_failure(failure)[0]
+    return code
+
+
+# The exit code, and the error as a JSON object.
+_Outcome = tuple[int, Mapping[str, str] | None]
+
+
+def _run_command(arguments: list[str]) -> _Outcome:
     try:
         command = typer.main.get_command(app)
-        return int(command.main(arguments, prog_name="epitransfer", standalone_mode=False) or 0)
+        return int(command.main(arguments, prog_name="epitransfer", standalone_mode=False) or 0), None
     except typer.TyperException as error:
-        return _print_usage_error(error)
-    except EpiTransferError as error:
-        return _print_error(error)
+        return _print_usage_error(error), {"code": "E-USAGE", "message": error.format_message()}
     except (KeyboardInterrupt, typer.Abort):
         sys.stderr.write("interrupted; run the same command again to continue\n")
-        return 130
+        return 130, {"code": "E-INTERRUPTED", "message": "interrupted"}
     except Exception as error:  # noqa: BLE001 - the only place that catches all errors
-        explained = environment_error(error)
-        return _print_error(explained) if explained else _print_traceback()
+        return _print_failure(error)
 
 
 _OS_ERRORS = {
@@ -232,6 +275,8 @@ def environment_error(error: BaseException) -> EpiTransferError | None:
             where=" or ".join(str(name) for name in (error.filename, error.filename2) if name),
             hint="close it there (in QGIS, remove its layer), then run the same command again; no result is lost",
         )  # fmt: skip
+    if isinstance(error, RuntimeError) and "home directory" in str(error):
+        return ResourceError("E-RES-08", "this user has no home folder", hint="set the variable HOME to a folder")
     if isinstance(error, MemoryError):
         code = errno.ENOMEM
     if code not in _OS_ERRORS:
@@ -261,9 +306,14 @@ def _print_usage_error(error: typer.TyperException) -> int:
     return error.exit_code
 
 
-def _print_error(error: EpiTransferError) -> int:
-    show(str(error), sys.stderr)
-    return error.exit_code
+def _print_failure(raised: Exception) -> _Outcome:
+    error = raised if isinstance(raised, EpiTransferError) else environment_error(raised)
+    if error is None:
+        return _print_traceback(), {"code": "E-BUG", "message": repr(raised)}
+    hints = " ".join(problem.hint for problem in (error, *error.others))
+    show("\n".join([str(error), *list_workflow_lines(hints)]), sys.stderr)
+    fields = ("code", "message", "where", "found", "expected", "hint")
+    return error.exit_code, {name: getattr(error, name) for name in fields}
 
 
 def _print_traceback() -> int:

@@ -12,13 +12,22 @@ from typing import Annotated, Literal
 import typer
 from pyproj import CRS
 
+from pipeline.engine._acceptance import refuse_unaccepted
 from pipeline.engine.assessment import assess
 from pipeline.engine.digests import digest_json
-from pipeline.engine.errors import EpiTransferError, InputError, MissingInformationError, UsageError, quote
+from pipeline.engine.errors import (
+    EpiTransferError,
+    InputError,
+    MissingInformationError,
+    UnusableMapError,
+    UsageError,
+    quote,
+)
 from pipeline.engine.facts import require
 from pipeline.engine.output_folder import OutputFolder
 from pipeline.engine.progress import pluralize, say
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.tables import read_table
 from pipeline.engine.verdict import Verdict, verdict_fields
 from pipeline.exports.flight_dataset import FlightDataset
 from pipeline.geodesy.crs import crs_height_datum, parse_crs
@@ -28,6 +37,8 @@ from pipeline.geodesy.units import horizontal_part, metres_per_unit
 from pipeline.geodesy.vertical_datums import TAKEOFF, UNCONVERTIBLE, UNKNOWN
 from pipeline.points.geoparquet import PointDataset
 from stages.commands.export_requests import check_destination
+from stages.commands.json_output import format_json
+from stages.runs._delivery import find_acceptance
 from stages.runs.results import check_same_results, convert_run_points, digest_results, open_points
 
 # UTM stays below this in the zones beside its own, except near the equator.
@@ -44,51 +55,90 @@ class _RunPoints:
     def flight_id(self) -> str:
         return require(self.points.label).flight_id
 
+    def read_photo_digests(self) -> list[str]:
+        """None if the run was cut down to its points."""
+        try:
+            return list(read_table(self.folder.output_path("frames"), "frames")["image_sha256"].to_pylist())
+        except InputError:
+            return []
+
 
 def command(
     runs: Annotated[list[Path], typer.Argument(metavar="RUN...", help="Run folders.")],
     to: Annotated[str, typer.Option("--to", metavar="FOLDER", help="The dataset: a path, or s3://BUCKET/FOLDER.")],
-    product: Annotated[Literal["points", "dense"], typer.Option(help="The sparse or the dense points.")] = "points",
+    product: Annotated[
+        Literal["points", "dense"], typer.Option(case_sensitive=False, help="The sparse or the dense points.")
+    ] = "points",
     crs: Annotated[
         str | None, typer.Option(metavar="EPSG:N", help="Of a new dataset; default: that of the first flight.")
     ] = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")] = False,
 ) -> None:
     """Adds or replaces flights. Those that cannot be taken are named after the others are written."""
     folder = OutputFolder(to)
     if "://" not in to:
         check_destination(runs[0], Path(to) / "points")
-    refused: dict[str, EpiTransferError] = {}
+    show = say if as_json else typer.echo
+    flights, refused = _open_flights(runs, dense=product == "dense")
+    outcomes = {}
+    with folder.open_scratch() as scratch:
+        dataset = FlightDataset(folder, scratch)
+        _check_options(dataset, product, crs)
+        _check_ids(dataset, flights)
+        given_ids = {flight.flight_id for flight in flights}
+        for flight in flights:
+            try:
+                outcome = _collect_flight(dataset, flight, crs)
+            except (InputError, MissingInformationError) as error:
+                refused[f"{flight.flight_id} ({flight.folder.root})"] = error
+                continue
+            if outgrown := dataset.remove_outgrown(flight.flight_id, flight.read_photo_digests(), given_ids):
+                outcome += f"; it replaces {', '.join(outgrown)}, which had fewer of its photos"
+            outcomes[flight.flight_id] = outcome
+            show(f"{flight.flight_id}: {outcome}")
+        dataset.write_catalogue()
+    total = sum(row["points"] for row in dataset.rows.values())
+    label = crs_label(dataset.crs) if dataset.crs else None
+    if label:
+        show(f"{to}: {pluralize(len(dataset.rows), 'flight')}, {total} points, {label}")
+    warnings = list(_list_doubts(dataset))
+    for text in warnings:
+        say(f"warning: {text}")
+    if as_json:
+        whole = {"dataset": to, "flights": list(dataset.rows), "points": total, "crs": label}
+        reasons = {name: error.message for name, error in refused.items()}
+        typer.echo(format_json(whole | {"collected": outcomes, "refused": reasons, "warnings": warnings}))
+    if refused:
+        raise _explain_refusals(refused)
+
+
+def _open_flights(runs: Sequence[Path], *, dense: bool) -> tuple[list[_RunPoints], dict[str, EpiTransferError]]:
+    """The flights, and the errors of the runs that give none."""
     flights = []
+    refused: dict[str, EpiTransferError] = {}
     for run in {run.resolve(): run for run in runs}.values():
         try:
-            flights.append(_RunPoints(RunFolder(run), open_points(run, dense=product == "dense")))
+            points = open_points(run, dense=dense)
+            refuse_unaccepted(find_acceptance(RunFolder(run)), run)
+            flights.append(_RunPoints(RunFolder(run, shows_unused=dense), points))
         except EpiTransferError as error:
             refused[str(run)] = error
     if not flights and len(refused) == 1:
         raise next(iter(refused.values()))
     # Heights without a datum must not decide that of the dataset.
-    flights.sort(key=lambda one: crs_height_datum(one.points.crs) in UNCONVERTIBLE)
-    with folder.open_scratch() as scratch:
-        dataset = FlightDataset(folder, scratch)
-        _check_options(dataset, product, crs)
-        _check_ids(dataset, flights)
-        for flight in flights:
-            try:
-                typer.echo(f"{flight.flight_id}: {_collect_flight(dataset, flight, crs)}")
-            except (InputError, MissingInformationError) as error:
-                refused[f"{flight.flight_id} ({flight.folder.root})"] = error
-        dataset.write_catalogue()
-    if dataset.crs:
-        total = sum(row["points"] for row in dataset.rows.values())
-        typer.echo(f"{to}: {pluralize(len(dataset.rows), 'flight')}, {total} points, {crs_label(dataset.crs)}")
-    for text in _list_doubts(dataset):
-        say(f"warning: {text}")
-    if refused:
-        raise MissingInformationError(
-            "E-COLLECT-04", f"{pluralize(len(refused), 'flight')} cannot be added to the dataset",
-            found="; ".join(f"{name}: {error.message}" for name, error in refused.items()),
-            hint="; ".join(dict.fromkeys(error.hint for error in refused.values())),
-        )  # fmt: skip
+    flights.sort(key=lambda flight: crs_height_datum(flight.points.crs) in UNCONVERTIBLE)
+    return flights, refused
+
+
+def _explain_refusals(refused: dict[str, EpiTransferError]) -> EpiTransferError:
+    are_unfit = all(isinstance(error, UnusableMapError) for error in refused.values())
+    kind = UnusableMapError if are_unfit else MissingInformationError
+    return kind(
+        "E-COLLECT-04",
+        f"{pluralize(len(refused), 'flight')} cannot be added to the dataset",
+        found="; ".join(f"{name}: {error.message}" for name, error in refused.items()),
+        hint="; ".join(dict.fromkeys(error.hint for error in refused.values())),
+    )
 
 
 def _collect_flight(dataset: FlightDataset, flight: _RunPoints, crs: str | None) -> str:
@@ -110,7 +160,7 @@ def _collect_flight(dataset: FlightDataset, flight: _RunPoints, crs: str | None)
     check_same_results(folder)
     if wanted is not dataset.crs:
         dataset.crs = points.crs
-    dataset.add(points, key, verdict, errors)
+    dataset.add(points, key, verdict, errors, flight.read_photo_digests())
     return f"{done}, {points.rows} points"
 
 
@@ -174,7 +224,7 @@ def _check_ids(dataset: FlightDataset, flights: Sequence[_RunPoints]) -> None:
 def _list_doubts(dataset: FlightDataset) -> Iterator[str]:
     if len(dataset.rows) > 1 and crs_height_datum(require(dataset.crs)) in UNCONVERTIBLE:
         yield f"these flights have no height datum, so each has its own zero of z: {', '.join(dataset.rows)}"
-    # A flight gets another id if it is renamed, or if one photo is added or removed.
+    # A flight gets another id if it is renamed, or if a photo is changed or removed.
     by_trait = defaultdict(list)
     for flight_id, row in dataset.rows.items():
         photos = [one["sha256"] for one in json.loads(row["inputs"])[:1]]

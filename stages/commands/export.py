@@ -15,10 +15,11 @@ from pipeline.engine.errors import UsageError, run_checks
 from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import Product
 from pipeline.engine.machine import choose_jobs
+from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.storage import refuse_url
 from pipeline.engine.temporary_folders import temporary_folder
-from pipeline.engine.verdict import is_unusable, refuse_unusable, verdict_fields, warn_of_verdict
+from pipeline.engine.verdict import verdict_fields, warn_of_verdict
 from pipeline.exports.formats import CRS_FILE, FormatKind, describe_formats, find_format
 from pipeline.exports.uploads import Uploads
 from stages.commands.export_requests import Export, ExportRequest, check_request
@@ -37,7 +38,8 @@ def command(
     ] = None,
     overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace the file if it exists.")] = False,
     product: Annotated[
-        Product | None, typer.Option(help="What to write; default: the surface (DSM) for .tif, else the points.")
+        Product | None,
+        typer.Option(case_sensitive=False, help="What to write; default: the surface (DSM) for .tif, else the points."),
     ] = None,
     cell: Annotated[
         float | None, typer.Option(metavar="M", help="Edge of a cell in metres; default: from the GSD or the points.")
@@ -77,7 +79,7 @@ def command(
     scheduler: Annotated[str | None, typer.Option(metavar="ADDRESS", help="A Dask scheduler to run on.")] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")] = False,
     strict: Annotated[
-        bool, typer.Option("--strict", help="Write nothing, and end with exit code 8, if the map is unusable.")
+        bool, typer.Option("--strict", help="Write nothing, and end with 8, if the map is unusable or fails [accept].")
     ] = False,
 ) -> None:
     """Writes points, rasters, contours, a mesh, volumes, a PDF, a web map, a COLMAP model or the lens.
@@ -117,6 +119,7 @@ def export_product(
 ) -> Export:
     """Writes one file to a path or into object storage, with the options of the command."""
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
+    from stages.runs._delivery import find_acceptance, refuse_unfit  # noqa: PLC0415
 
     def write(path: Path) -> Export:
         request = check_request(
@@ -125,8 +128,11 @@ def export_product(
         )  # fmt: skip
         request.check_unit(RunFolder(run).facts.ingest)
         if strict:
-            refuse_unusable(RunFolder(run).judgement, run)
-        with open_exporter(run, jobs, scheduler) as exporter:
+            refuse_unfit(RunFolder(run))
+        elif (acceptance := find_acceptance(RunFolder(run))) and not acceptance.is_accepted:
+            say(f"warning: {acceptance}")
+        asks_for_unused = request.product is Product.DENSE and "dense" in RunFolder(run).unused_stages
+        with open_exporter(run, jobs, scheduler, shows_unused=asks_for_unused) as exporter:
             return exporter.write(request, overwrite=overwrite)
 
     if "://" not in str(to):
@@ -257,13 +263,13 @@ def add_exports(
 ) -> None:
     """Adds the files of a workflow to its plan; each goes into `done` when it is finished.
 
-    A run with too many failed items gives no files; with `strict`, neither does an unusable map.
+    A map that fails `[accept]`, or has too many failed items, gives no files; with `strict`, nor does an unusable one.
     """
     from stages.commands.export_products import Exporter, find_destination  # noqa: PLC0415 - as above
-    from stages.runs.workflow import find_failures  # noqa: PLC0415
+    from stages.runs._delivery import explain_refusal  # noqa: PLC0415
 
     def is_allowed() -> bool:
-        return not (find_failures(plan.records, plan.configuration) or (strict and is_unusable(plan.folder.judgement)))
+        return explain_refusal(plan.folder, plan.configuration, plan.records, strict=strict) is None
 
     def finish(request: ExportRequest, export: Export) -> None:
         if uploads:
@@ -273,6 +279,7 @@ def add_exports(
             export = replace(export, path=uploads.locate(request.to))
         done[request.to] = export
 
+    plan.may_export = is_allowed
     uploads = _open_uploads(plan.folder, plan.configuration)
     exporter = Exporter(plan.folder, plan.executor)
     for request in requests:

@@ -52,11 +52,12 @@ _Products = Mapping[Product, PlannedProduct]
 
 
 @contextmanager
-def open_exporter(run: Path, jobs: int, scheduler: str | None) -> Iterator[Exporter]:
-    """An exporter with its workers."""
+def open_exporter(run: Path, jobs: int, scheduler: str | None, *, shows_unused: bool = False) -> Iterator[Exporter]:
+    """An exporter with its workers; `shows_unused` is that of `RunFolder`."""
     # Without a run folder, the first export says what is missing.
     with open_executor(run.absolute(), jobs, scheduler if run.is_dir() else None) as (executor, tasks):
-        yield Exporter(run.absolute() if scheduler else run, executor, tasks)
+        place = run.absolute() if scheduler else run
+        yield Exporter(RunFolder(place, shows_unused=True) if shows_unused else place, executor, tasks)
 
 
 def export_report(request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
@@ -129,7 +130,7 @@ class Exporter:
     def open_plan(self, request: ExportRequest) -> Iterator[RunPlan]:
         """An empty plan, whose temporary products lie near the file of a request."""
         # It reads the manifest again when it locks the run; the exporter must notice such a change.
-        folder = RunFolder(self._run)
+        folder = self._folder.reopen()
         with self._scratch(request) as scratch:
             yield RunPlan(folder, find_configuration(folder), self._executor, self._scheduler, scratch)
 

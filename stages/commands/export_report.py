@@ -124,6 +124,7 @@ def _open_run(folder: RunFolder, points: PointDataset) -> RunData:
     unused = {*find_outdated(stage, folder, stored_configuration(folder))} & {"score", "sensitivity"}
     # The export brings its own.
     unused.add("surface")
+    unused.update(folder.unused_stages)
     unused |= set() if points.is_dense else {"dense"}
     records = {name: one for name in stage.reads_records if name not in unused and (one := folder.stage_record(name))}
     names = [name for name in stage.inputs if not any(name in STAGES[other].outputs for other in unused)]

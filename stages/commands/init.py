@@ -4,42 +4,91 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from importlib import resources
+from itertools import filterfalse
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from pipeline.engine.errors import InputError, UsageError, quote
+from pipeline.engine._workflow_hints import format_workflow_line, format_workflow_paths
+from pipeline.engine.errors import InputError, quote
 from pipeline.engine.progress import list_first, say
+from pipeline.readers.files import IMAGE_SUFFIXES, RASTER_SUFFIXES, TILE_SUFFIXES, as_list, find_files, is_url
 from stages.commands._folder_inputs import find_inputs
+from stages.runs.workflow import resolve_workflow
 
 _WORKFLOW, _MAKEFILE = "flight.toml", "Makefile"
 _MOST_NAMED = 10
+_SECTIONS = {
+    **dict.fromkeys(("photos", "videos", "logs", "bags", "camera", "masks", "panel"), "ingest"),
+    "reference": "refine",
+    "lidar": "score",
+    "depth_images": "score",
+}
+_SUFFIXES = {"photos": IMAGE_SUFFIXES, "lidar": (*TILE_SUFFIXES, *RASTER_SUFFIXES)}
+_ACCEPT = """
+# What a delivery needs. A map that fails gets its report but no files, and `make` fails.
+# [accept]
+# verdict = "good"
+# horizontal_m = 0.1
+# vertical_m = 0.1
+# within_m = 0.05
+# coverage = 0.8
+# measured = true"""
 _MOUNT = """\
 # For a camera without a gimbal; the lever arm leads forward, right and down to it:
 # mount = { pitch_deg = -90, lever_arm_m = [0, 0, 0] }"""
 
 
 def command(folder: Annotated[Path, typer.Argument(help="Folder with the files of one flight.")] = Path()) -> None:
-    """Writes those of the two files that are missing. A folder with `cards/` gets the Makefile of a season."""
+    """Writes those of the two files that are missing. A folder with `cards/` gets the Makefile of a season.
+
+    A workflow stays as it is; the lines for inputs that it does not name are printed.
+    """
     if (folder / "cards").is_dir():
-        texts = {_MAKEFILE: (resources.files("epitransfer") / "season.mk").read_text("utf-8")}
+        _write_if_missing(folder / _MAKEFILE, (resources.files("epitransfer") / "season.mk").read_text("utf-8"))
     else:
-        workflow = "" if (folder / _WORKFLOW).exists() else "\n".join(_compose_workflow(_find_inputs(folder))) + "\n"
-        texts = {_WORKFLOW: workflow, _MAKEFILE: (resources.files(__package__) / "flight.mk").read_text("utf-8")}
-    missing = [name for name in texts if not os.path.lexists(folder / name)]
-    if not missing:
-        raise UsageError(
-            "E-INIT-01", f"the folder already has {' and '.join(texts)}; nothing was changed", where=str(folder),
-            hint="move away what you want written again",
-        )  # fmt: skip
-    for name, text in texts.items():
-        if name in missing:
-            (folder / name).write_bytes(text.encode())
-        typer.echo(f"{folder / name}: {'written' if name in missing else 'kept as it is'}")
+        workflow = folder / _WORKFLOW
+        if os.path.lexists(workflow):
+            lines = list(_list_new_lines(workflow))
+            advice = "To use the new files:" if lines else "It names all inputs in the folder."
+            typer.echo("\n  ".join([f"{workflow}: kept as it is. {advice}", *lines]))
+        else:
+            _write_if_missing(workflow, "\n".join(_compose_workflow(_find_inputs(folder))) + "\n")
+        _write_if_missing(folder / _MAKEFILE, (resources.files(__package__) / "flight.mk").read_text("utf-8"))
     typer.echo(f"Next: make -C {quote(folder)}")
+
+
+def _write_if_missing(file: Path, text: str) -> None:
+    is_missing = not os.path.lexists(file)
+    if is_missing:
+        file.write_bytes(text.encode())
+    typer.echo(f"{file}: {'written' if is_missing else 'kept as it is'}")
+
+
+def _list_new_lines(workflow: Path) -> Iterator[str]:
+    """For each kind of input with new files, the whole new line of its setting."""
+    sections = resolve_workflow(workflow).overrides
+    folder = workflow.parent.resolve()
+    named = {key: as_list(sections.get(section, {}).get(key)) for key, section in _SECTIONS.items()}
+    known = _list_files(name for names in named.values() for name in names)
+    for key, names in find_inputs(folder)[0].items():
+        paths = [str(folder / name) for name in names]
+        new = [path for path in paths if _list_files([path], _SUFFIXES.get(key, ("",))) - known]
+        if new:
+            kept = [old for old in named[key] if key != "camera" and not any(map(Path(old).is_relative_to, new))]
+            yield format_workflow_line(workflow, _SECTIONS[key], key, format_workflow_paths(workflow, kept + new))
+
+
+def _list_files(names: Iterable[str], suffixes: Sequence[str] = ("",)) -> set[str]:
+    files: set[str] = set()
+    for name in filterfalse(is_url, names):
+        with suppress(InputError):
+            files.update(map(os.path.realpath, find_files(name, suffixes)))
+    return files
 
 
 def _find_inputs(folder: Path) -> dict[str, list[str]]:
@@ -71,3 +120,4 @@ def _compose_workflow(inputs: Mapping[str, list[str]]) -> Iterator[str]:
     if lidar:
         yield from ("[score]", lidar)
     yield "[report]"
+    yield _ACCEPT

@@ -5,25 +5,25 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
+from pipeline.engine.config import load_workflow
 from pipeline.engine.estimates import Workload, list_export_steps, measure_slowness
 from pipeline.engine.machine import default_jobs
 from pipeline.engine.progress import format_duration
 from pipeline.engine.terminal import show
 from stages.commands.json_output import format_json
-from stages.runs.registry import OPTIONAL_STAGES, STAGES
+from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
 
 _USUAL_PRODUCTS = ("orthophoto", "surface", "terrain", "contours", "dense")
 _SHOWN_NAMES = 20
 
 
 def command(
-    source: Annotated[
-        list[str], typer.Argument(metavar="SOURCE...", help="Photos, logs, bags, .mrk, .laz, .parquet, a run.")
-    ],
+    source: Annotated[list[str], typer.Argument(metavar="SOURCE...", help="Any input of a run, a table, or a run.")],
     as_json: Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")] = False,
 ) -> None:
     """Shows counts, time span, clock, poses, camera, heights and problems of each source, and the next command."""
@@ -33,7 +33,10 @@ def command(
     from pipeline.readers.photos.photo_records import read_photo  # noqa: PLC0415
 
     read, reader = cache(read_photo), cache(read_log)
-    found = [item for name in source for item in describe(name, read, [one for one in source if one != name], reader)]
+    found = []
+    for name in source:
+        others = [other for other in source if other != name]
+        found += [_describe_workflow(name)] if name.lower().endswith(".toml") else describe(name, read, others, reader)
     estimate = _estimate_run([item for item in found if item["kind"] == "photos"])
     if as_json:
         typer.echo(format_json({"sources": found, "estimate": estimate}))
@@ -45,6 +48,12 @@ def command(
     # A person wants the answer first, and scripts read it in the last line.
     answer = [advice[-1], ""] if advice and sys.stdout.isatty() else []
     show("\n".join([*answer, *details, *advice]))
+
+
+def _describe_workflow(name: str) -> dict[str, Any]:
+    sections = load_workflow(Path(name), CONFIG_MODELS)
+    settings = {f"{section}.{key}": value for section, keys in sections.items() for key, value in keys.items()}
+    return {"kind": "workflow", "source": name, "sections": list(sections), "values": settings}
 
 
 def _estimate_run(folders: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None:

@@ -5,14 +5,23 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
+from pipeline.engine._acceptance import Acceptance, acceptance_fields, refuse_unaccepted
 from pipeline.engine.assessment import assess
-from pipeline.engine.config import WHOLE_SECTION, Sections, absolute_paths, load_workflow, parse_overrides
+from pipeline.engine.config import (
+    Configuration,
+    Sections,
+    WorkflowSource,
+    absolute_paths,
+    load_workflow,
+    parse_overrides,
+)
 from pipeline.engine.errors import UsageError, quote
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.manifests import PRODUCTS
@@ -24,15 +33,17 @@ from stages.commands._summary import log_reasons, suggest_next, summarize_run
 from stages.commands.export import add_exports, check_export_crs, check_exports
 from stages.commands.export_requests import Export
 from stages.commands.json_output import format_json
-from stages.runs.earlier_settings import translate_settings
-from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
+from stages.runs._delivery import find_acceptance
+from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES, list_judged_stages
 from stages.runs.workflow import (
     check_sections,
     resolve_settings,
+    resolve_workflow,
     run_stages,
     select_stages,
     stage_states,
     store_configuration,
+    stored_configuration,
     stored_sections,
 )
 
@@ -99,6 +110,7 @@ def run(
         strict=strict, reference=reference,
     )  # fmt: skip
     judgement = judge_finished_run(folder, records)
+    acceptance = accept_finished_run(folder, records)
     answer = describe_accuracy(folder.manifest["stages"]) if judgement else ""
     if as_json:
         typer.echo(
@@ -106,6 +118,7 @@ def run(
                 {
                     "run": str(folder.root),
                     **verdict_fields(judgement),
+                    **acceptance_fields(acceptance),
                     "accuracy": answer,
                     "assessment": assess(folder.facts).to_json() if judgement else None,
                     "gaps": gap_fields(judgement),
@@ -123,7 +136,8 @@ def run(
             show(f"{export.path}: {export.summary}")
         if answer:
             log_reasons(folder)
-            show(summarize_run(folder, suggest_next(folder, records, has_exports=bool(exports))))
+            show(summarize_run(folder, suggest_next(folder, records, has_exports=bool(exports)), acceptance))
+    refuse_unaccepted(acceptance, folder.root)
     if strict:
         refuse_unusable(judgement, folder.root)
 
@@ -132,6 +146,13 @@ def judge_finished_run(folder: RunFolder, records: Mapping[str, Any]) -> Judgeme
     """The verdict after the stages with these records; None if they stop before `fuse`, whose points are then older."""
     order = list(STAGES)
     return folder.judgement if records.keys() & order[order.index("fuse") :] else None
+
+
+def accept_finished_run(folder: RunFolder, records: Mapping[str, Any]) -> Acceptance | None:
+    """The result of `[accept]` after the stages with these records; None if they stop before all that it tests."""
+    order = list(STAGES)
+    last_judged = list_judged_stages(stored_configuration(folder))[-1]
+    return find_acceptance(folder) if records.keys() & order[order.index(last_judged) :] else None
 
 
 def run_workflow(
@@ -153,11 +174,15 @@ def run_workflow(
 
     With `strict`, an unusable map is not exported.
     """
-    added: Sections = {"dense": {}} if dense else {}
-    layers = [_base_layer(workflow, sources, lidar, folder), *overrides]
+    base = _base_layer(workflow, sources, folder)
+    by_hand = [*overrides, ("default", {"dense": {}} if dense else {})]
+    if lidar:
+        by_hand.insert(0, ("command line", absolute_paths({"score": {"lidar": lidar}}, CONFIG_MODELS, Path.cwd())))
     if reference:
-        layers.insert(1, ("command line", _tie_sections(reference, lidar, layers)))
-    configuration = resolve_settings([*layers, ("default", added)])
+        by_hand.insert(0, ("command line", _tie_sections(reference, lidar, [base, *by_hand])))
+    configuration = resolve_workflow(workflow, by_hand) if workflow else resolve_settings([base, *by_hand])
+    if sources:
+        configuration = replace(configuration, source=WorkflowSource("", {}))
     if "ingest" not in configuration.sections:
         raise UsageError(
             "E-RUN-07",
@@ -165,9 +190,8 @@ def run_workflow(
             where=str(workflow),
             hint='add [ingest] with photos = "FOLDER"',
         )
-    if workflow is None and (sources or lidar):
-        _note_dropped_settings(folder, configuration.overrides)
-    names = select_stages(configuration, first, last)
+    first = first and first.lower()
+    names = select_stages(configuration, first, last and last.lower())
     check_sections(folder, configuration, names)
     has_exports = last is None and "export" in configuration.sections
     requests = check_exports(folder, configuration) if has_exports else []
@@ -202,30 +226,13 @@ def configure(
     set_: Overrides = None,
 ) -> None:
     """Stores a workflow in a run folder, for the commands of the stages; runs nothing."""
-    configuration = resolve_settings([(workflow.name, load_workflow(workflow, CONFIG_MODELS)), *_command_line(set_)])
+    configuration = resolve_workflow(workflow, _command_line(set_))
     folder = RunFolder(run)
     with folder.lock():
         store_configuration(folder, configuration)
     typer.echo(
         f"note: the settings are in manifest.json; to run all stages: epitransfer run --out {quote(run)}", err=True
     )
-
-
-def _note_dropped_settings(folder: RunFolder, kept: Mapping[str, Mapping[str, Any]]) -> None:
-    """Options such as --photos replace the whole stored workflow, which surprises those who only moved the photos."""
-    stored, _ = translate_settings(folder.workflow)
-    dropped = [
-        f"{name}.{key}={json.dumps(value)}"
-        for name, section in stored.items()
-        for key, value in section.items()
-        if key not in kept.get(name, {})
-    ]
-    if dropped:
-        typer.echo(
-            f"warning: the options replace the stored workflow; no longer set: {', '.join(dropped)}. "
-            "To change only a path, use --set ingest.photos=FOLDER instead",
-            err=True,
-        )
 
 
 def named_inputs(photos: Photos, logs: Logs, bags: Bags, videos: Videos, camera: CameraFile) -> dict[str, Any]:
@@ -240,9 +247,7 @@ def _command_line(set_: list[str] | None, device: str | None = None) -> list[tup
     return [("command line", parse_overrides(set_ or [], CONFIG_MODELS)), ("command line", chosen)]
 
 
-def _base_layer(
-    workflow: Path | None, given: Mapping[str, Any], lidar: str | None, folder: RunFolder
-) -> tuple[str, Sections]:
+def _base_layer(workflow: Path | None, given: Mapping[str, Any], folder: RunFolder) -> tuple[str, Sections]:
     if workflow is not None:
         if workflow.suffix.lower() != ".toml":
             raise UsageError(
@@ -252,28 +257,25 @@ def _base_layer(
                 expected="a .toml file",
                 hint="without a workflow file, use options: --photos DIR --logs FILE",
             )
-        if clash := [*given, *(["lidar"] if lidar else [])]:
+        if clash := next(iter(given), None):
             raise UsageError(
                 "E-RUN-08",
-                f"--{clash[0]} cannot be combined with a workflow file",
+                f"--{clash} cannot be combined with a workflow file",
                 found=str(workflow),
-                hint=f"--set {'score.lidar' if clash[0] == 'lidar' else 'ingest.' + clash[0]}=...",
+                hint=f"--set ingest.{clash}=PATH",
             )
         return workflow.name, load_workflow(workflow, CONFIG_MODELS)
-    if folder.workflow and not (lidar or given):
+    if folder.workflow and not given:
         return "run folder", stored_sections(folder)
     if folder.workflow and not given.keys() & {"photos", "bags", "videos"}:
-        option = next(iter(given), "lidar")
+        option = next(iter(given))
         raise UsageError(
             "E-RUN-09",
             f"--{option} needs the sources too",
             expected="--photos DIR, --bags FILE or --videos FILE",
-            hint=f"to change only this in the run: --set {'ingest' if given else 'score'}.{option}=...",
+            hint=f"to change only this in the run: --set ingest.{option}=FILE",
         )
-    sections = _default_sections(given)
-    if lidar:
-        sections["score"] = {"lidar": lidar}
-    return "command line", absolute_paths(sections, CONFIG_MODELS, Path.cwd())
+    return "command line", absolute_paths(_default_sections(given), CONFIG_MODELS, Path.cwd())
 
 
 def _default_sections(given: Mapping[str, Any]) -> Sections:
@@ -305,14 +307,15 @@ def ingest(
     """Runs ingest with a workflow file, the options, or the configuration stored in the run folder."""
     folder = RunFolder(run)
     given = named_inputs(photos, logs, bags, videos, camera)
-    if workflow is not None:
-        base = workflow.name, load_workflow(workflow, CONFIG_MODELS)
-    elif folder.workflow or not given:
-        base = "run folder", stored_sections(folder)
-    else:
-        base = "default", _default_sections(given)
     named = "command line", absolute_paths({"ingest": given}, CONFIG_MODELS, Path.cwd())
-    _run_stage("ingest", folder, [base, named, *_command_line(set_)], jobs, scheduler, as_json=as_json)
+    by_hand = [named, *_command_line(set_)]
+    if workflow is not None:
+        configuration = resolve_workflow(workflow, by_hand)
+    elif folder.workflow or not given:
+        configuration = _resolve_stored("ingest", run, by_hand)
+    else:
+        configuration = resolve_settings([("default", _default_sections(given)), *by_hand])
+    _run_stage("ingest", folder, configuration, jobs, scheduler, as_json=as_json)
 
 
 def match(
@@ -324,8 +327,8 @@ def match(
     as_json: AsJson = False,
 ) -> None:
     """Runs match with the configuration stored in the run folder."""
-    layers = _stored_layers("match", run, _command_line(set_, device))
-    _run_stage("match", RunFolder(run), layers, jobs, scheduler, as_json=as_json)
+    configuration = _resolve_stored("match", run, _command_line(set_, device))
+    _run_stage("match", RunFolder(run), configuration, jobs, scheduler, as_json=as_json)
 
 
 def _stage_command(name: str) -> Callable[..., None]:
@@ -333,29 +336,28 @@ def _stage_command(name: str) -> Callable[..., None]:
         run: Run, set_: Overrides = None, jobs: Jobs = None, scheduler: Scheduler = None, as_json: AsJson = False
     ) -> None:
         _run_stage(
-            name, RunFolder(run), _stored_layers(name, run, _command_line(set_)), jobs, scheduler, as_json=as_json
+            name, RunFolder(run), _resolve_stored(name, run, _command_line(set_)), jobs, scheduler, as_json=as_json
         )
 
     command.__doc__ = f"Runs {name} with the configuration stored in the run folder."
     return command
 
 
-def _stored_layers(name: str, run: Path, command_line: list[tuple[str, Sections]]) -> list[tuple[str, Sections]]:
+def _resolve_stored(name: str, run: Path, command_line: list[tuple[str, Sections]]) -> Configuration:
     """A stage without a section in the stored workflow runs with its defaults."""
-    return [("default", {name: {}}), ("run folder", stored_sections(RunFolder(run))), *command_line]
+    return resolve_settings([("default", {name: {}}), ("run folder", stored_sections(RunFolder(run))), *command_line])
 
 
 def _run_stage(
     name: str,
     folder: RunFolder,
-    layers: list[tuple[str, Sections]],
+    configuration: Configuration,
     jobs: int | None,
     scheduler: str | None,
     *,
     as_json: bool,
 ) -> None:
-    configuration = resolve_settings(layers)
-    if name not in configuration.sections and any(WHOLE_SECTION in given.get(name, {}) for _, given in layers):
+    if name not in configuration.sections:
         raise UsageError(
             "E-CONFIG-04", f"{name} cannot run without its section",
             hint=f"epitransfer run --out {quote(folder.root)} --set {name}=none",

@@ -23,6 +23,7 @@ def schema(
 ) -> None:
     """Shows type, unit, frame and meaning of every column."""
     known = {**TABLES, CURVES.name: CURVES, FLIGHTS.name: FLIGHTS}
+    table = table and table.lower()
     if table is not None and table not in known:
         raise UsageError("E-SCHEMA-01", f"unknown table {table}", expected=", ".join(TABLES))
     chosen = [known[table]] if table else list(TABLES.values())
@@ -53,6 +54,7 @@ def config(
     """Shows default, unit and meaning of every setting, as used in a workflow file and by --set."""
     from stages.runs.registry import CONFIG_MODELS  # noqa: PLC0415 - slow, and `schema` does not need it
 
+    stage = stage and stage.lower()
     if stage is not None and stage not in CONFIG_MODELS:
         raise UsageError("E-SCHEMA-02", f"unknown stage {stage}", expected=", ".join(CONFIG_MODELS))
     found: dict[str, dict[str, Any]] = {}

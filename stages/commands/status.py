@@ -9,8 +9,9 @@ from typing import Annotated, Any
 
 import typer
 
+from pipeline.engine._acceptance import acceptance_fields, refuse_unaccepted
 from pipeline.engine.assessment import assess
-from pipeline.engine.config import Configuration, load_workflow
+from pipeline.engine.config import Configuration
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.terminal import is_brief, show
@@ -20,10 +21,11 @@ from pipeline.report.accuracy_statement import describe_accuracy
 from stages.commands._summary import suggest_next, summarize_run
 from stages.commands.export import list_due_exports
 from stages.commands.json_output import format_json
+from stages.runs._delivery import explain_refusal, find_acceptance
 from stages.runs.archived_runs import describe_earlier_points
-from stages.runs.registry import CONFIG_MODELS, STAGES
+from stages.runs.registry import STAGES
 from stages.runs.rerun_advice import RerunAdvice
-from stages.runs.workflow import resolve_settings, stage_states, stored_configuration
+from stages.runs.workflow import note_unused, resolve_workflow, stage_states, stored_configuration
 
 _OUT_OF_DATE = 9
 
@@ -32,7 +34,10 @@ def command(
     run: Annotated[Path, typer.Argument(help="Run folder.")],
     as_json: Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")] = False,
     check: Annotated[
-        bool, typer.Option("--check", help="End with exit code 9 unless all that the workflow names is fresh.")
+        bool,
+        typer.Option(
+            "--check", help="End with 9 unless all that the workflow names is fresh; with 8 if it fails [accept]."
+        ),
     ] = False,
     workflow: Annotated[
         Path | None, typer.Option(help="Compare with this workflow file, and not with the stored one.")
@@ -43,10 +48,7 @@ def command(
 ) -> None:
     """Checks whether inputs or settings changed since each stage ran, and what an earlier version got wrong."""
     folder = RunFolder(run)
-    if workflow:
-        configuration = resolve_settings([(workflow.name, load_workflow(workflow, CONFIG_MODELS))])
-    else:
-        configuration = stored_configuration(folder)
+    configuration = resolve_workflow(workflow) if workflow else stored_configuration(folder)
     if libraries:
         for name, version in list_used_libraries(folder.manifest).items():
             typer.echo(f"# {name} {version}" if name in ("python", "epitransfer") else f"{name}=={version}")
@@ -58,12 +60,31 @@ def command(
     }
     if workflow and json.loads(json.dumps(configuration.overrides, default=str)) != folder.workflow:
         rows["workflow"] = _row("stale", f"the run has other settings than {workflow}")
-    if check and "export" in configuration.sections and all(row["status"] == "fresh" for row in rows.values()):
+    if check:
+        _check(folder, configuration, rows, as_json=as_json)
+    else:
+        _print_status(folder, configuration, rows, as_json=as_json)
+
+
+def _check(folder: RunFolder, configuration: Configuration, rows: dict[str, Any], *, as_json: bool) -> None:
+    acceptance = find_acceptance(folder, configuration)
+    has_exports = "export" in configuration.sections and (acceptance is None or acceptance.is_accepted)
+    if has_exports and _are_fresh(rows):
         due = list_due_exports(folder, configuration)
         rows["export"] = _row("stale" if due else "fresh", ", ".join(due))
     _print_status(folder, configuration, rows, as_json=as_json)
-    if check and any(row["status"] != "fresh" for row in rows.values()):
+    if not _are_fresh(rows):
         raise typer.Exit(_OUT_OF_DATE)
+    records = {name: folder.stage_record(name) for name in rows.keys() & STAGES}
+    refusal = explain_refusal(folder, configuration, records, strict="fuse" in records)
+    if refusal and not as_json:
+        # The Makefiles of 0.4.0 and 0.5.0 call `run`, and so fail, only if a line says that something is due.
+        show(_list_stages({"delivery": _row("failed", refusal)})[0])
+    refuse_unaccepted(acceptance, folder.root)
+
+
+def _are_fresh(rows: dict[str, Any]) -> bool:
+    return all(row["status"] == "fresh" for row in rows.values())
 
 
 def _row(status: str, because: str, summary: str = "") -> dict[str, str]:
@@ -78,10 +99,13 @@ def _print_status(folder: RunFolder, configuration: Configuration, rows: dict[st
     answer, warnings = describe_accuracy(records), describe_earlier_points(records)
     advice = RerunAdvice.of(folder)
     missing = _list_missing_sources(configuration)
+    acceptance = find_acceptance(folder, configuration)
+    note_unused(folder)
     if as_json:
         written = {"format": folder.manifest.get("schema"), "versions": folder.manifest.get("versions", {})}
         judged = {**verdict_fields(folder.judgement), "accuracy": answer, "gaps": gap_fields(folder.judgement)}
         judged["assessment"] = assess(folder.facts).to_json() if folder.judgement else None
+        judged |= acceptance_fields(acceptance)
         found = {"warnings": warnings, "run_again": advice.to_json(), "missing_sources": missing, "stages": rows}
         typer.echo(format_json({"run": str(folder.root), **written, **judged, **found, "other_libraries": others}))
         return
@@ -89,7 +113,7 @@ def _print_status(folder: RunFolder, configuration: Configuration, rows: dict[st
         sections = configuration.sections
         is_done = all(row["status"] == "fresh" for name, row in rows.items() if name in (*sections, "workflow"))
         footer = suggest_next(folder, sections, has_exports="export" in sections) if is_done else []
-        show(f"{summarize_run(folder, footer)}\n")
+        show(f"{summarize_run(folder, footer, acceptance)}\n")
     show("\n".join(_list_stages(rows)))
     if "fuse" in records and records["fuse"]["version"] < STAGES["fuse"].version:
         show(f"\nexport, volume and report use the results as they are: {records['fuse']['summary']}")

@@ -26,7 +26,7 @@ from pipeline.engine.tasks import Job, Scheduler, Task
 from pipeline.engine.temporary_folders import temporary_folder
 from pipeline.engine.temporary_run import TemporaryRun
 from stages.runs.archived_runs import check_sources
-from stages.runs.registry import STAGES, fit_product, list_needs, with_product_sections
+from stages.runs.registry import STAGES, fit_product, list_judged_stages, list_needs, with_product_sections
 from stages.runs.stage_lines import summarize_stage
 
 # Runs from before this version of ingest are archives: an export adds nothing to them.
@@ -115,6 +115,7 @@ class RunPlan:
         self.has_stale_inputs = False
         self.exported: Sequence[str] = ()  # products, for the forecast
         self.check_later_stages: Callable[[Mapping[str, Any]], None] | None = None
+        self.may_export: Callable[[], bool] = lambda: True  # asked when the map is finished
         self._scheduler = scheduler
         self._tasks: list[Task] = []
         self._stages: dict[str, Task] = {}
@@ -210,6 +211,8 @@ class RunPlan:
             return
         stages = [task for name, task in self._stages.items() if name not in (*PRODUCTS, "report")]
         if report := self._stages.get("report"):
+            if self._is_from_file and (orthophoto := self._products.get(("orthophoto", OWN_PRODUCT))):
+                orthophoto.users.append(self.may_export)
             others.append(replace(report, needs=[*report.needs, *(one for one in own if one.name in _REPORTED)]))
         # Orthophoto and mesh take longest.
         self._scheduler.run([*stages, *sorted(own, key=lambda task: task.name in ("terrain", "classes")), *others])
@@ -230,8 +233,13 @@ class RunPlan:
             self.executor.prepare(module)
 
     def _list_map_tasks(self) -> list[Task]:
-        """The stages that the map and its verdict depend on."""
-        return [task for name, task in self._stages.items() if name not in (*PRODUCTS, "sensitivity", "report")]
+        """The stages that the map, its verdict and its acceptance depend on."""
+        judged = list_judged_stages(self.configuration)
+        return [task for name, task in self._stages.items() if name in judged]
+
+    @property
+    def _is_from_file(self) -> bool:
+        return bool(self.configuration.source and self.configuration.source.file)
 
     def _is_fresh(self, stage: Stage, folder: RunFolder) -> bool:
         return stage_state(stage, folder, self.configuration).status == "fresh"
@@ -241,12 +249,15 @@ class RunPlan:
         return "fuse" not in outdated and self.folder.output_path("points").is_dir()
 
     def _choose_report_stage(self, surface: PlannedProduct, *, is_forced: bool) -> Stage:
-        """A new report shows the run's orthophoto, if it has one."""
+        """A new report shows the run's orthophoto, if it has one. That of a workflow file shows only its own."""
         if isinstance(surface.outcome, EpiTransferError):
             raise surface.outcome
         as_before = fit_report_stage(self.folder)
         has_orthophoto = self._is_fresh(STAGES["orthophoto"], self.folder)
         is_in_workflow = has_orthophoto and ("orthophoto", OWN_PRODUCT) in self._products
+        if self._is_from_file:
+            is_made = is_in_workflow and ("orthophoto" in self._stages or self.may_export())
+            return fit_report_stage(self.folder, reads_orthophoto=is_made)
         if not (is_forced or is_in_workflow) and self._is_fresh(as_before, self.folder):
             return as_before
         return fit_report_stage(self.folder, reads_orthophoto=has_orthophoto)

@@ -8,6 +8,7 @@ from typing import Any
 
 from pydantic import BaseModel
 
+from pipeline.engine._acceptance import AcceptConfig
 from pipeline.engine.config import Configuration, resolve_configuration
 from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import ExportConfig, Product, ProductOptions, TemperatureConfig
@@ -236,7 +237,8 @@ _STAGES = (
 
 STAGES: dict[str, Stage] = {stage.name: stage for stage in _STAGES}
 CONFIG_MODELS: dict[str, type[BaseModel]] = {name: stage.config for name, stage in STAGES.items()}
-CONFIG_MODELS |= {"temperature": TemperatureConfig, "export": ExportConfig}  # Sections without a stage
+# Sections without a stage.
+CONFIG_MODELS |= {"temperature": TemperatureConfig, "accept": AcceptConfig, "export": ExportConfig}
 # Not run without a workflow: score needs a reference, and the others are slow.
 OPTIONAL_STAGES = frozenset({"dense", *PRODUCTS, "score", "sensitivity"})
 
@@ -249,6 +251,14 @@ def list_needs(name: str) -> list[str]:
         for other, earlier in STAGES.items()
         if {*earlier.outputs} & {*stage.inputs} or other in (*stage.reads_facts, *stage.reads_records)
     ]
+
+
+def list_judged_stages(configuration: Configuration) -> list[str]:
+    """The stages of a workflow that decide its verdict, and whether `[accept]` passes."""
+    others = {*PRODUCTS, "sensitivity", "report"}
+    if configuration.value("accept.coverage") is not None:
+        others.remove("surface")
+    return [name for name in STAGES if name in configuration.sections and name not in others]
 
 
 def fit_product(name: str, options: ProductOptions) -> Stage:

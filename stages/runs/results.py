@@ -62,7 +62,7 @@ def digest_results(folder: RunFolder) -> str:
 
 def check_same_results(folder: RunFolder) -> None:
     """Raises a UsageError if a stage has replaced results since this object first read the manifest."""
-    if digest_results(RunFolder(folder.root)) != digest_results(folder):
+    if digest_results(folder.reopen()) != digest_results(folder):
         raise UsageError(
             "E-RUN-01", "another process has changed the run in the meantime; nothing was written",
             where=str(folder.root), hint="wait until it is finished, then run the same command again",
@@ -93,7 +93,7 @@ def open_points(
             "E-POINTS-01", "not a run folder, so there are no points", where=str(run),
             hint=f"check the path, or make the run first: epitransfer run --photos DIR --out {quote(run)}",
         )  # fmt: skip
-    folder = RunFolder(run)
+    folder = RunFolder(run, shows_unused=bool(dense))
     if not alone:
         _check_together(folder, "dense" if dense else "fuse")
     if dense is None:
@@ -102,6 +102,8 @@ def open_points(
             say(f"note: using the dense points of {run}")
         elif folder.stage_record("dense"):
             say(f"warning: {_explain_unused_dense(folder)}. Run: epitransfer dense {quote(run)}")
+        elif "dense" in folder.unused_stages and folder.output_path("dense").exists():
+            say(f"note: using the sparse points of {run}, because its workflow has no [dense]")
     points = load_points(folder, dense=dense)
     points.label = points.label or _label_from_manifest(folder, "dense" if dense else "fuse")
     warn_if_stale(folder, *(("dense", "dense points") if dense else ("fuse", "points")))

@@ -6,9 +6,17 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
-from pipeline.engine.config import WHOLE_SECTION, Configuration, Sections, load_workflow, resolve_configuration
+from pipeline.engine.config import (
+    WHOLE_SECTION,
+    Configuration,
+    Sections,
+    WorkflowSource,
+    load_workflow,
+    resolve_configuration,
+)
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EpiTransferError, TooManyFailuresError, UsageError, quote, run_checks
 from pipeline.engine.estimates import Workload
@@ -18,6 +26,7 @@ from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import StageState, read_setting_parts, stage_state
+from stages.runs._dropped_settings import describe_dropped_settings
 from stages.runs.archived_runs import check_pairs_can_be_matched, check_photos, check_sources, describe_earlier_points
 from stages.runs.earlier_settings import translate_settings
 from stages.runs.plan import RunPlan, fit_stage, lock_run
@@ -58,15 +67,43 @@ def resolve_settings(layers: Iterable[tuple[str, Sections]]) -> Configuration:
         for note in notes:
             say(f"note: {note} ({origin})")
         translated.append((origin, sections))
-    return resolve_configuration(translated, CONFIG_MODELS)
+    configuration = resolve_configuration(translated, CONFIG_MODELS)
+    if configuration.value("accept.coverage") is None:
+        return configuration
+    # The stage `surface` counts the coverage.
+    return resolve_configuration([*translated, ("default", {"surface": {}})], CONFIG_MODELS)
+
+
+def resolve_workflow(file: Path, by_hand: Iterable[tuple[str, Sections]] = ()) -> Configuration:
+    """The settings of a workflow file, with those that a command gives beside it."""
+    typed = load_workflow(file, CONFIG_MODELS)
+    configuration = resolve_settings([(file.name, typed), *by_hand])
+    sections = {
+        name: {key: value for key, value in section.items() if not configuration.is_by_hand(f"{name}.{key}")}
+        for name, section in configuration.overrides.items()
+        if name in typed or name == "surface"
+    }
+    return replace(configuration, source=WorkflowSource(str(file.resolve()), sections))
 
 
 def store_configuration(folder: RunFolder, configuration: Configuration) -> None:
     """Stores the settings in a locked folder. For format 1, replacing the manifest is the whole migration."""
     migrates = folder.manifest["schema"] == 1
-    folder.save_workflow(configuration.overrides)
+    if dropped := describe_dropped_settings(folder, configuration):
+        say(f"warning: {dropped}")
+    was_unused = folder.unused_stages
+    folder.save_workflow(configuration.overrides, configuration.source)
+    if configuration.source or folder.unused_stages != was_unused:
+        note_unused(folder)
     if migrates:
         say(f"note: the settings are now in manifest.json; the run's {_FORMAT_1_WORKFLOW} is not read again")
+
+
+def note_unused(folder: RunFolder) -> None:
+    """Names the results that the workflow of a run does not use."""
+    for name in folder.unused_stages:
+        if folder.output_path(STAGES[name].outputs[0]).exists():
+            say(f"note: the workflow has no [{name}], so its results stay in the run folder, and are not used")
 
 
 def stored_configuration(folder: RunFolder) -> Configuration:
@@ -88,9 +125,10 @@ def stage_states(folder: RunFolder, configuration: Configuration) -> dict[str, S
     """The state of each stage that is configured, or whose results a later workflow left in place."""
     states = _configured_states(folder, configuration, needs_sources=True)
     for name in STAGES.keys() - states.keys():
-        if (record := folder.stage_record(name)) and record["version"] == STAGES[name].version:
+        view = RunFolder(folder.root, shows_unused=True) if name in folder.unused_stages else folder
+        if (record := view.stage_record(name)) and record["version"] == STAGES[name].version:
             added = _add_stage(configuration, name, record)
-            states[name] = _configured_states(folder, added, name, needs_sources=True)[name]
+            states[name] = _configured_states(view, added, name, needs_sources=True)[name]
     return {name: states[name] for name in STAGES if name in states}
 
 
@@ -184,10 +222,16 @@ def select_stages(configuration: Configuration, first: str | None, last: str | N
 
 
 def check_sections(folder: RunFolder, configuration: Configuration, names: Sequence[str]) -> None:
-    """Raises a UsageError if these stages need one that is not in the workflow, and has left no results."""
+    """Raises a UsageError if these stages need one that is not in the workflow.
+
+    Only a run that continues its stored workflow may take that one's earlier results instead.
+    """
     needed = {table for name in names for table in STAGES[name].inputs if table not in STAGES[name].optional_inputs}
+    if "accept" in configuration.sections:
+        needed.add("points")
     makers = (name for name in STAGES if name not in PRODUCTS and needed & {*STAGES[name].outputs})
-    if missing := [name for name in makers if name not in configuration.sections and not folder.stage_record(name)]:
+    present = {*configuration.sections, *(() if configuration.source else folder.manifest.get("stages", ()))}
+    if missing := [name for name in makers if name not in present]:
         raise UsageError(
             "E-RUN-05", "the workflow lacks a stage that later ones need",
             hint=f"add these lines to the workflow file: {' '.join(f'[{name}]' for name in missing)}",

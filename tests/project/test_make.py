@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -96,3 +97,22 @@ def test_a_season_replaces_only_the_table_that_it_wrote(project: Path) -> None:
     mine["flights-2.csv"] = f"{table}a remark"
     (season / "flights-2.csv").write_text(mine["flights-2.csv"])
     assert make_season() == ["flights-3.csv"]
+
+
+def test_flights_of_a_season_run_at_the_same_time(project: Path) -> None:
+    """Each `run` waits until all have begun."""
+    names = ["april", "june", "may"]
+    for name in names:
+        (project / "cards" / name).mkdir(parents=True)
+    (project / ".venv/bin/epitransfer").write_text(
+        '#!/bin/sh\ncase $1 in\nrun) mkdir "runs/$FLIGHT"; until test $(ls runs | wc -l) = 3; do sleep 0.01; done;;\n'
+        'status) echo "Verdict: good.";;\ncollect) echo "$@" > "$FLIGHT.collected";;\nesac\n'
+    )
+    words = "-f", str(PROJECT / "workflows" / "season.mk"), f"PATH={project / '.venv' / 'bin'}:/usr/bin:/bin"
+    with ThreadPoolExecutor(len(names)) as pool:
+        calls = list(pool.map(lambda name: make(project, *words, f"FLIGHT={name}"), names))
+    assert [(call.returncode, call.stderr) for call in calls] == [(0, "")] * 3
+    for name in names:
+        assert (project / f"{name}.collected").read_text() == f"collect runs/{name} --to dataset\n"
+    (table,) = project.glob("*.csv")
+    assert table.read_text().count(",good,") == 3

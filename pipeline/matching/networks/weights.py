@@ -12,6 +12,7 @@ import tempfile
 import warnings
 import zipfile
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -171,11 +172,11 @@ def weights_locations(configured: Configured = ()) -> list[WeightsLocation]:
     texts = (configured,) if isinstance(configured, str) else tuple(configured)
     named = [_configured_place(text) for text in texts if text]
     folders = [folder for folder in os.environ.get(ENVIRONMENT_VARIABLE, "").split(os.pathsep) if folder]
-    return [
-        *named,
-        *(WeightsLocation(Path(folder).expanduser(), f"${ENVIRONMENT_VARIABLE}") for folder in folders),
-        WeightsLocation(cache_folder(), "cache"),
-    ]
+    named += [WeightsLocation(Path(folder).expanduser(), f"${ENVIRONMENT_VARIABLE}") for folder in folders]
+    # A batch job may have no home folder.
+    with suppress(RuntimeError):
+        named.append(WeightsLocation(cache_folder(), "cache"))
+    return named
 
 
 def _configured_place(text: str) -> WeightsLocation:

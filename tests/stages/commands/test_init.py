@@ -1,6 +1,7 @@
 """`init`, and its Makefile after any change."""
 
 import os
+import re
 import shutil
 import subprocess
 import tomllib
@@ -8,6 +9,7 @@ import tomllib
 import numpy as np
 import pytest
 
+from pipeline.engine._acceptance import AcceptConfig
 from tests.support.flights import epitransfer, tree
 
 
@@ -29,8 +31,16 @@ def test_init_names_what_it_finds_and_replaces_nothing(project, small_flight):
     workflow = tomllib.loads((project / "flight.toml").read_text())
     assert workflow["ingest"] == {"photos": "photos", "logs": "a.BIN", "camera": "camera.yaml"}
     assert workflow["score"] == {"lidar": "tiles 2020"}
+    assert "names all inputs" in epitransfer("init", project).stdout
+    shutil.copy(project / "a.BIN", project / "b.BIN")
+    shutil.copytree(small_flight / "lidar", project / "new")
     before = tree(project)
-    assert (epitransfer("init", project).returncode, tree(project)) == (2, before)
+    done = epitransfer("init", project)
+    assert (done.returncode, tree(project)) == (0, before)
+    assert 'under [ingest]: logs = ["a.BIN", "b.BIN"]' in done.stdout
+    assert 'under [score]: lidar = ["tiles 2020", "new"]' in done.stdout
+    commented = (project / "flight.toml").read_text().partition("# [accept]")[2]
+    assert tomllib.loads(commented.replace("# ", "")).keys() == AcceptConfig.model_fields.keys()
 
 
 def edit(path, old, new):
@@ -58,7 +68,7 @@ STEPS = (
     (move_input, "ingest"),
     (lambda project: edit(project / "flight.toml", "[fuse]", "[fuse]\nvoxel_m = 2"), "fuse"),
     (lambda project: shutil.rmtree(project / "run/depths"), "depth"),
-    (lambda project: (project / "out/lens.yaml").unlink(), "run"),
+    (lambda project: (project / "out/lens.yaml").unlink(), "lens.yaml"),
 )
 
 
@@ -72,8 +82,8 @@ def test_make_does_what_is_needed_and_no_more(project, commands, tmp_path):
             ["make", "-j2", "OPTIONS=--jobs=1"], cwd=project, env=variables, capture_output=True, text=True, check=False
         )
         assert done.returncode == 0, done.stderr
-        called = [line.split()[1] for line in done.stdout.splitlines() if line.startswith("epitransfer ")]
-        return next((one for one in called if one != "configure"), None)
+        computed = re.findall(r"(?m)^(\w+)  .* s\)$", done.stderr) + re.findall(r"(lens.yaml): lens", done.stdout)
+        return next(iter(computed), None)
 
     epitransfer("init", project)
     edit(project / "flight.toml", "[report]", '[export]\nfolder = "out"\nfiles = [{ to = "lens.yaml" }]')

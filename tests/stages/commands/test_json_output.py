@@ -28,6 +28,16 @@ def test_numbers_that_json_lacks_become_null():
     assert format_json({"a": [math.nan, -math.inf, 0.1], "NaN": Path("b")}) == '{"a": [null, null, 0.1], "NaN": "b"}'
 
 
+@pytest.mark.parametrize(
+    ("words", "code"),
+    [("run --photos a --set depth.range=1", "E-CONFIG-06"), ("status", "E-USAGE"), ("init nowhere", "E-INIT-02")],
+)
+def test_an_error_is_an_answer_too(words, code, tmp_path):
+    done = epitransfer(*words.split(), "--json", cwd=tmp_path)
+    answer = json.loads(done.stdout)
+    assert (answer["error"]["code"], answer["exit_code"]) == (code, done.returncode)
+
+
 def test_inspect_leaves_out_what_a_log_does_not_know(small_flight):
     (log,) = answer("inspect", small_flight / "logs" / "flight.BIN")["sources"]
     assert log["positions"]
@@ -69,6 +79,8 @@ def test_every_other_command_answers(small_flight, small_run, tmp_path):
         "doctor": [],
         "inspect": [run],
         "status": [run],
+        "grids": [],
+        "collect": [run, "--to", tmp_path / "dataset"],
         "run": ["--out", run],
         "export": [run, "--to", tmp_path / "points.laz"],
         "volume": [run, "--area", tmp_path / "area.geojson"],
@@ -76,7 +88,7 @@ def test_every_other_command_answers(small_flight, small_run, tmp_path):
         "marks": [run, "--points", small_flight / "gcp_list.txt", "--out", tmp_path / "marks"],
         **{name: [run] for name in STAGES},
     }
-    assert {name for name in COMMANDS if "--json" in epitransfer(name, "--help").stdout} == {*arguments}
+    assert [name for name in COMMANDS if "--json" not in epitransfer(name, "--help").stdout] == ["models"]
     for name, words in arguments.items():
         assert answer(name, *words)
     assert answer("models", "list")["models"]

@@ -1,0 +1,58 @@
+"""The output streams of a command: they outlive their reader, and `--json` always gives one object."""
+
+from __future__ import annotations
+
+import errno
+import io
+import json
+import os
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from stages.commands.json_output import format_json
+
+
+class _Pipe(io.FileIO):
+    """Discards what nobody reads any more, as after `| head`. So a command ends its work, with its own exit code."""
+
+    def write(self, data: Any) -> int:
+        try:
+            return super().write(data)
+        except OSError as error:
+            # Windows calls a closed pipe an invalid argument.
+            if error.errno not in (errno.EPIPE, errno.ECONNRESET, errno.EINVAL):
+                raise
+            return len(data)
+
+
+def protect_streams() -> None:
+    """Keeps a closed stream, or a letter that it cannot encode, from stopping the command."""
+    sys.stdout = _protect(sys.stdout)
+    sys.stderr = _protect(sys.stderr)
+
+
+def _protect(stream: Any) -> Any:
+    if stream is None:
+        return io.TextIOWrapper(io.FileIO(os.devnull, "w"), "utf-8", "backslashreplace")
+    if not isinstance(stream, io.TextIOWrapper):
+        return stream
+    # On Windows, files and pipes have a code page that lacks most letters. Elsewhere, a file name may be no UTF-8.
+    if stream.encoding != "utf-8" or stream.errors == "strict":
+        stream.reconfigure(errors="backslashreplace")
+    if stream.isatty() or stream not in (sys.__stdout__, sys.__stderr__):
+        return stream
+    pipe = io.BufferedWriter(_Pipe(stream.fileno(), "w", closefd=False))
+    return io.TextIOWrapper(pipe, stream.encoding, stream.errors, line_buffering=True)
+
+
+def compose_answer(printed: str, exit_code: int, error: Mapping[str, str] | None) -> str:
+    """The object that a command has printed, or else its lines; after a failure, also the error and the exit code."""
+    answer: dict[str, Any] = {"lines": printed.splitlines()} if printed else {}
+    if printed.startswith("{"):
+        with suppress(ValueError):
+            answer = json.loads(printed)
+    if error:
+        answer |= {"error": error, "exit_code": exit_code}
+    return format_json(answer)

@@ -170,7 +170,7 @@ bench-tiles: $(QUICK)
 # Takes about ten CPU minutes, and half an hour the first time. OPTIONS='--only dji room' runs some.
 bench-jobs: $(READY)
 	$(call claim,runs/jobs)
-	$(MAKE) data FLIGHTS='chia seneca euroc kitti'
+	$(MAKE) data FLIGHTS='chia seneca euroc kitti campus_video'
 	$(BIN)/python -m benchmarks.jobs.jobs_table "$${OUT:-runs/jobs}" --jobs $(JOBS) $(OPTIONS)
 
 bench-poses: $(READY)

@@ -148,7 +148,9 @@ def _known_fields(item: Any) -> dict[str, Any]:
     """The fields of a record that are not empty; an array as its smallest and largest value."""
     out = {}
     for name in (
-        field.name for field in fields(item) if field.name not in {"time_ns", "log_ns", "segment", "image_names"}
+        field.name
+        for field in fields(item)
+        if field.name not in {"time_ns", "log_ns", "segment", "image_names", "identity"}
     ):
         value = getattr(item, name)
         if isinstance(value, np.ndarray):

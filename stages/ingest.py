@@ -31,7 +31,13 @@ from pipeline.georeferencing.ingest_findings import (
     photos_with_notes,
     summary,
 )
-from pipeline.georeferencing.ingest_tables import IngestTables, build_tables, clock_row, track_tables
+from pipeline.georeferencing.ingest_tables import (
+    IngestTables,
+    build_tables,
+    clock_row,
+    refuse_lists_without_heights,
+    track_tables,
+)
 from pipeline.georeferencing.log_sources import LogSource, read_sources
 from pipeline.georeferencing.log_streams import LogStreams, Mount, select_streams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, LogStamp, georeference
@@ -217,6 +223,7 @@ def _georeference_photos(
     )
     if not config.use_positions:
         placed = replace(placed, by_location={one.location: one.without_position() for one in placed.records})
+    refuse_lists_without_heights(placed.records)
     logged = build_tables(
         admit_without_attitude(placed.records),
         marks=inputs.marks,

@@ -369,6 +369,14 @@ FLIGHTS = {
         118,
         free_flights.convert_campus,
     ),
+    "campus_video": PublicFlight(
+        "adirofir123/Visual-Navigation-for-Drones",
+        "a7f111580c5b5a7db690575bb2935822e8935b51",
+        f"{free_flights.CAMPUS}/frames",
+        118,
+        free_flights.convert_campus_video,
+        other_files=("mishaask/Visual-Navigation-for-Drones", "ca160414a35a14a05a4df3666108c1d39b6b1662"),
+    ),
     "fields": PublicFlight(
         "rungstroem/DronePerceptionProject2",
         "cecfe63b6fed974989a85e63a0c4d3eb0f80f0d3",

@@ -5,8 +5,10 @@ from __future__ import annotations
 import csv
 import re
 from collections.abc import Callable, Iterable
+from fractions import Fraction
 from pathlib import Path
 
+import cv2
 import numpy as np
 from PIL import Image
 from scipy.ndimage import median_filter
@@ -31,6 +33,25 @@ def convert_campus(read: Callable[[str], str], out: Path) -> None:
     listed = csv.DictReader(read(f"{CAMPUS}/reference_frames.csv").splitlines())
     rows = [(Path(row["image_path"]).name, row["drone_lat"], row["drone_lon"], row["rel_alt_m"]) for row in listed]
     _write_positions(out, rows)
+
+
+def convert_campus_video(read: Callable[[str], str], out: Path) -> None:
+    """Writes the frames as a video again, each at its own time, beside the drone's subtitles."""
+    import av  # noqa: PLC0415 - an extra
+
+    (out / "campus.SRT").write_text(read("data/raw/DJI_v2.SRT"), encoding="utf-8")
+    frame_s = Fraction(1001, 30000)
+    with av.open(str(out / "campus.MP4"), "w", format="mp4") as video:
+        stream = video.add_stream("libx264", rate=1, options={"crf": "18", "preset": "ultrafast", "threads": "1"})
+        stream.width, stream.height = 1920, 1080
+        stream.time_base = stream.codec_context.time_base = frame_s
+        for photo in sorted((out / "photos").iterdir()):
+            pixels = cv2.resize(cv2.imread(str(photo)), (stream.width, stream.height), interpolation=cv2.INTER_AREA)
+            frame = av.VideoFrame.from_ndarray(pixels, "bgr24")
+            frame.pts = int(photo.stem.removeprefix("frame_"))
+            frame.time_base = frame_s
+            video.mux(stream.encode(frame))
+        video.mux(stream.encode())
 
 
 def convert_fields(read: Callable[[str], str], out: Path) -> None:

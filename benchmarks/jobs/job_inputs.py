@@ -54,6 +54,7 @@ def list_jobs() -> dict[str, Job]:
         "fixed_wing": lambda _: _firmware("arduplane_at_120_m", "BIN", "pitch_deg=-90"),
         "fixed_wing_survey": partial(_real_photos, CACHE / "seneca" / "photos", (1.6, -1.2, 250.0)),
         "forward": lambda _: _firmware("ardupilot_forward", "BIN", "pitch_deg=-20"),
+        "video": lambda _: ["--videos", (CACHE / "campus_video" / "campus.MP4").resolve(strict=True)],
         "room": lambda _: _real_room(CACHE / "euroc"),
         "euroc_bag": write_euroc_bag,
         "kitti_bag": write_kitti_bag,

@@ -39,6 +39,12 @@ def describe_run(run: Path) -> dict[str, str]:
     """The cells of a finished job."""
     folder = RunFolder(run)
     facts, records = folder.facts, folder.manifest["stages"]
+    cells = {
+        "verdict": require(judge_run(facts)).verdict,
+        "seconds": ", ".join(f"{name} {records[name]['seconds']:.0f}" for name in STAGES if name in records),
+    }
+    if "score" not in records:
+        return cells | {"scored": "no reference"}
     metrics = json.loads((run / "scores" / "metrics.json").read_text("utf-8"))
     found, stated = require(facts.score.registration), require(facts.fuse.accuracy)
     within = assess(facts).measured.get("within")
@@ -46,14 +52,12 @@ def describe_run(run: Path) -> dict[str, str]:
     def beside(error: Estimate | None, stated_m: float | None) -> str:
         return f"{error.value:.2f} ({stated_m:.2f})" if error else "not measured"
 
-    return {
+    return cells | {
         "scored": f"{100.0 * metrics['coverage']['scored_share']:.0f} %",
         "AbsRel": f"{metrics['methods']['epitransfer']['all']['abs_rel']:.4f}",
         "horizontal, m": beside(found.horizontal_m, stated.horizontal_m),
         "vertical, m": beside(found.up_m, stated.shared_m),
         "within, m": f"{within.value:.2f} ({stated.within_m:.2f})" if within else "not measured",
-        "verdict": require(judge_run(facts)).verdict,
-        "seconds": ", ".join(f"{name} {records[name]['seconds']:.0f}" for name in STAGES if name in records),
     }
 
 

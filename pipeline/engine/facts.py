@@ -224,6 +224,14 @@ class RigidMount(Facts):
     delay_s: float
 
 
+class RigConflict(Facts):
+    """Two statements on a mount or an axis that contradict each other."""
+
+    text: str
+    # For two mounts of one camera, their difference: forward, right, down. The photos always decide the angles.
+    lever_arm_m: Sequence[float] = ()
+
+
 class IngestFacts(StageFacts):
     """Where the flight is, and where its data come from."""
 
@@ -234,6 +242,7 @@ class IngestFacts(StageFacts):
     depth_images: int = 0  # from bags, in `sweeps/depth`
     rigs: Mapping[str, Sequence[Sequence[str]]] = Field(default_factory=dict)  # by bag: role, value and origin
     rigid_mount: RigidMount | None = None
+    rig_conflicts: Sequence[RigConflict] = ()
     photo_root: str | None = None
     world: str | None = None  # EARTH or LOCAL_WORLD
     height_datum: str | None = None  # as logged
@@ -506,6 +515,7 @@ class RefineFacts(StageFacts):
     positions_restored: Sequence[str] = ()
     frames_lost: Sequence[str] = ()  # left out, since most of their matches contradict the map
     frames_contested: Sequence[str] = ()  # they contradict both their logged positions and some of their pairs
+    lever_sigma_m: Sequence[float] | None = None  # of an estimated lever arm: forward, right, down
     flight_shifts: Sequence[FlightShift] = ()
     information_divided_by: float = 1.0
     control_points: ControlFit | None = None

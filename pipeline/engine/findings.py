@@ -77,6 +77,7 @@ class Doubt(StrEnum):
     FEW_PHOTOS_MAPPED = "few photos mapped"
     SEPARATE_PARTS = "separate parts"
     BASE_MOVED = "base stations disagree"
+    RIG_CONFLICT = "rig statements conflict"
     REPEATED_SCENE = "repeated scene"
     DRIFT = "drifting surface"
     ONE_STRIP = "one strip"
@@ -208,6 +209,20 @@ def describe_flight_shift(shift: FlightShift) -> str:
 def _base_moved(facts: RunFacts) -> str | None:
     shifts = [one for one in facts.refine.flight_shifts if one.has_rtk]
     return describe_flight_shift(shifts[0]) if shifts and not _is_held_by_control(facts) else None
+
+
+def _rig_conflicts(facts: RunFacts) -> str | None:
+    """Those that the photos have not decided."""
+    sigmas_m = facts.refine.lever_sigma_m or (math.inf,) * 3
+    texts = []
+    for conflict in facts.ingest.rig_conflicts:
+        apart = math.hypot(
+            *(shift_m / sigma_m for shift_m, sigma_m in zip(conflict.lever_arm_m, sigmas_m, strict=False))
+        )
+        is_only_turned = bool(conflict.lever_arm_m) and not any(conflict.lever_arm_m)
+        if apart < 2.0 * DOUBTFUL_SIGMAS and not is_only_turned:
+            texts.append(conflict.text)
+    return f"{'; '.join(texts)}, and the photos do not show which is right" if texts else None
 
 
 def _repeated_scene(facts: RunFacts) -> str | None:
@@ -647,6 +662,11 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
         "The flights of this map disagree on where the site is, and the map lies between them.",
         "Give corrected positions of the wrong flight, with their sigmas, in ingest.logs, or map each flight alone.",
         _base_moved,
+    ),
+    Doubt.RIG_CONFLICT: Finding(
+        "The recording contradicts itself on how the camera is mounted, so the map may be shifted or turned.",
+        "State the right value with ingest.mount or ingest.up_axis. Map different rigs apart.",
+        _rig_conflicts,
     ),
     Doubt.REPEATED_SCENE: Finding(
         "Parts of the site look alike, such as rows of trees or modules. Some heights may be far off.",

@@ -83,7 +83,11 @@ def _write_image(file: Path, message: Any) -> Path:
 
 
 def _write_depths(file: Path, depth_m: Floats) -> None:
-    """In millimetres. The largest value means unknown, as 0 does."""
+    """In millimetres: as a PNG if they fit into its 16 bits, else as a TIFF of floats."""
     file.parent.mkdir(parents=True, exist_ok=True)
-    millimetres = np.clip(np.rint(MM_PER_M * np.nan_to_num(depth_m)), 0, np.iinfo(np.uint16).max)
-    file.write_bytes(encode_png(millimetres.astype(np.uint16)))
+    millimetres = np.rint(MM_PER_M * np.fmax(depth_m, 0.0))
+    # A camera writes the largest value where the depth is unknown.
+    if millimetres.max() <= np.iinfo(np.uint16).max:
+        file.write_bytes(encode_png(millimetres.astype(np.uint16)))
+    else:
+        file.with_suffix(".tif").write_bytes(cv2.imencode(".tif", millimetres.astype(np.float32))[1].tobytes())

@@ -8,7 +8,8 @@ import numpy as np
 from pipeline.geometry.arrays import AnyArray, Bytes, Ints
 from pipeline.readers.flight_log import NS_PER_S, Nanoseconds
 
-_LOOKS_HZ, _LOOK_PX = 4, 480
+_LOOKS_HZ = 4
+LOOK_PX = 480
 # As shares of the longer side: the median motion that makes a key frame, and the least one of the nearest tenth.
 _MOTION_SHARE, _LEAST_SHARE = 0.08, 0.02
 _CORNERS, _FEWEST_CORNERS = 200, 10
@@ -33,7 +34,7 @@ class KeyFrames:
 
         One that `is_due` by the camera's way needs less. Ahead of a camera that flies forward, little moves.
         """
-        scale = _LOOK_PX / max(grey.shape)
+        scale = LOOK_PX / max(grey.shape)
         picture = np.asarray(cv2.resize(grey, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA), np.uint8)
         before, tracks = self._before, self._tracks
         if before is not None and len(tracks) and before.shape == picture.shape:
@@ -41,7 +42,7 @@ class KeyFrames:
             tracks = np.stack([tracks[:, 0], now], axis=1)[found[:, 0] > 0]
         self._before, self._tracks = picture, tracks
         if len(tracks) >= self._fewest:
-            usual, nearest = np.quantile(np.linalg.norm(tracks[:, 1] - tracks[:, 0], axis=1), (0.5, 0.9)) / _LOOK_PX
+            usual, nearest = np.quantile(np.linalg.norm(tracks[:, 1] - tracks[:, 0], axis=1), (0.5, 0.9)) / LOOK_PX
             if not (usual > _MOTION_SHARE or (is_due and nearest > _LEAST_SHARE)):
                 return False
         corners = cv2.goodFeaturesToTrack(picture, _CORNERS, 0.01, 8.0)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import re
+import struct
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
@@ -14,7 +14,9 @@ from pipeline.engine.errors import InputError
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import rotation_from_quaternion
+from pipeline.georeferencing._stream_choice import StreamTest, choose_stream
 from pipeline.georeferencing.sensor_frames import vehicle_edges
+from pipeline.readers._stream_identity import StreamSubject
 from pipeline.readers.bags._drivers import find_stream_driver
 from pipeline.readers.bags.bag_sensor_data import message_bytes
 from pipeline.readers.bags.frame_tree import transform_between
@@ -22,15 +24,14 @@ from pipeline.readers.flight_log import MM_PER_M, FlightLog, ImageStream, SweepS
 from pipeline.readers.photos.image_decoding import decode_stored_values
 
 _Stream = TypeVar("_Stream", ImageStream, SweepStream)
-_DERIVED = re.compile(r"map|registered|filter|voxel|surround|feature|downsampl|obstacle")
-# image_transport puts its settings before the PNG.
-_COMPRESSED_HEADER_BYTES = 12
+# compressed_depth_image_transport puts its format, and two factors of the inverse depth, before the PNG.
+_DEPTH_HEADER = struct.Struct("<iff")
 
 
 def choose_references(
     log: FlightLog, images: ImageStream, lidar_topic: str | None, depth_topic: str | None, notes: list[str]
 ) -> tuple[SweepStream | None, ImageStream | None]:
-    """At most one of both. A LiDAR is the more accurate one."""
+    """The LiDAR, or else the depth images, which are less accurate. The other one is None."""
     depths = [one for one in log.images if _is_depth(one) and find_registration(log, one, images)]
     lidar = _find_named(log, log.sweeps, "lidar_topic", lidar_topic, "point clouds")
     depth = _find_named(log, depths, "depth_topic", depth_topic, "depth images that can be aligned with the photos")
@@ -38,18 +39,24 @@ def choose_references(
         notes.append("ingest.depth_topic is not used, since ingest.lidar_topic names the reference")
     if lidar or depth:
         return lidar, None if lidar else depth
-    placed = {frame for edge in vehicle_edges(log) for frame in (edge.parent, edge.child)}
-
-    def rank(one: SweepStream) -> tuple[bool, bool, bool, bool, str]:
-        is_unknown = not find_stream_driver(log, one.stream).name
-        return _is_of_camera(one), bool(_DERIVED.search(one.stream)), one.frame not in placed, is_unknown, one.stream
-
-    lidar = min(log.sweeps, key=rank, default=None)
-    if depths and (lidar is None or _is_of_camera(lidar) or _DERIVED.search(lidar.stream)):
-        return None, min(depths, key=lambda one: ("aligned" not in one.stream, one.stream))
-    if lidar and _is_of_camera(lidar):
+    lidar = _choose_lidar(log)
+    if depths and (lidar is None or lidar.identity.subject is not StreamSubject.SCENE):
+        return None, min(depths, key=lambda one: ("aligned" not in one.identity.topic, one.stream))
+    if lidar and lidar.identity.subject is StreamSubject.DEPTH:
         notes.append(f"a score uses {lidar.stream}, the cloud of a depth camera, whose errors may exceed the map's")
     return lidar, None
+
+
+def _choose_lidar(log: FlightLog) -> SweepStream | None:
+    placed = {frame for edge in vehicle_edges(log) for frame in (edge.parent, edge.child)}
+    tests: list[StreamTest[SweepStream]] = [
+        StreamTest("of a depth camera", lambda stream: stream.identity.subject is not StreamSubject.DEPTH),
+        StreamTest("derived", lambda stream: stream.identity.subject is not StreamSubject.DERIVED),
+        StreamTest("no transform to it", lambda stream: stream.frame in placed),
+        StreamTest("unknown driver", lambda stream: bool(find_stream_driver(log, stream).name)),
+    ]
+    choice = choose_stream("LiDAR", sorted(log.sweeps, key=lambda stream: stream.stream), tests)
+    return choice.best if choice else None
 
 
 def _find_named(
@@ -65,23 +72,17 @@ def _find_named(
     return found
 
 
-def _is_of_camera(cloud: SweepStream) -> bool:
-    return bool({"rgb", "rgba"} & {*cloud.fields}) or "optical" in cloud.frame or "depth" in cloud.stream
-
-
 def _is_depth(stream: ImageStream) -> bool:
     encoding = stream.encoding.lower()
-    is_read = encoding in {"32fc1", "mono16"} or (encoding.startswith("16uc1") and "rvl" not in encoding)
-    return is_read and "depth" in stream.stream.lower()
+    is_read = encoding.startswith(("16uc1", "32fc1", "mono16")) and not ("rvl" in encoding or "jp" in encoding)
+    return is_read and stream.identity.subject is StreamSubject.DEPTH
 
 
 def find_registration(log: FlightLog, depth: ImageStream, images: ImageStream) -> Callable[[Floats], Floats] | None:
     """What turns a depth image into that of the photo; None if the bag does not say."""
     lenses = {one.frame: one.camera for one in log.cameras}
     own, wanted = lenses.get(depth.frame), lenses.get(images.frame)
-    # `calibrate_images` adds the topic to a frame that several views share.
-    is_same_frame = depth.frame.partition("(")[0].strip() == images.frame.partition("(")[0].strip()
-    if is_same_frame and ("aligned" in depth.stream or own in (None, wanted)):
+    if depth.identity.frame == images.identity.frame and ("aligned" in depth.identity.topic or own in (None, wanted)):
         return np.asarray
     between = transform_between(log.transforms, images.frame, depth.frame)
     if own and wanted and between:
@@ -105,8 +106,20 @@ def decode_depths(message: Any) -> Floats:
     """(height, width) m; 0 where unknown. Source: REP 118."""
     data = message_bytes(message.data)
     if not hasattr(message, "encoding"):
-        return decode_stored_values(bytes(data[_COMPRESSED_HEADER_BYTES:]), cv2.IMREAD_UNCHANGED) / MM_PER_M
+        return _decompress_depths(bytes(data), str(message.format).lower())
     is_float = message.encoding.lower() == "32fc1"
     kind = (">" if getattr(message, "is_bigendian", 0) else "<") + ("f4" if is_float else "u2")
     values = np.frombuffer(data, kind).reshape(message.height, -1)[:, : message.width].astype(np.float64)
     return np.nan_to_num(values, posinf=0.0, neginf=0.0) / (1.0 if is_float else MM_PER_M)
+
+
+def _decompress_depths(data: bytes, form: str) -> Floats:
+    """Source: image_transport_plugins, compressed_publisher.cpp and codec.cpp."""
+    has_header = "compresseddepth" in form
+    values = decode_stored_values(data[_DEPTH_HEADER.size :] if has_header else data, cv2.IMREAD_UNCHANGED)
+    if not form.startswith("32fc1"):
+        return values / MM_PER_M
+    if not has_header:
+        return np.asarray(values, np.float64)
+    _, factor, offset = _DEPTH_HEADER.unpack_from(data)
+    return np.divide(factor, values - offset, out=np.zeros(values.shape), where=values > max(offset, 0.0))

@@ -3,25 +3,27 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from pathlib import PurePath
 
 import numpy as np
 
+from pipeline.engine.facts import RigConflict, require
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.rotations import (
     mount_angles,
-    quaternion_from_rotation,
 )
+from pipeline.georeferencing._kalibr_mount import SAME_LEVER_M, KalibrMount, attach_camera, find_kalibr_mount
 from pipeline.georeferencing._reference_topics import choose_references
-from pipeline.georeferencing.bag_topics import select_topics, split_topics
-from pipeline.georeferencing.log_streams import CameraOffsets, LogStreams, Mount
-from pipeline.georeferencing.sensor_frames import place_sensor, vehicle_edges
-from pipeline.readers.bags._drivers import find_driver, find_stream_driver, find_topic
+from pipeline.georeferencing._stream_choice import PoseStream
+from pipeline.georeferencing.bag_topics import select_topics
+from pipeline.georeferencing.log_streams import CameraOffsets, LogStreams, Mount, split_topics
+from pipeline.georeferencing.sensor_frames import place_sensor
+from pipeline.readers.bags._drivers import Driver, find_driver, find_stream_driver
 from pipeline.readers.bags._message_streams import find_handler
-from pipeline.readers.flight_log import DELAY_SIGMA_S, FixedTransform, FlightLog, ImageStream, SweepStream
+from pipeline.readers.flight_log import DELAY_SIGMA_S, FlightLog, ImageStream, SweepStream
 from pipeline.readers.photos.calibration_files import KalibrCamera
 
 # On each axis: a camera is somewhere on a small drone.
@@ -33,7 +35,6 @@ _SENSOR = re.compile(
     r"image|video|cloud|scan|lidar|packet|gps|gnss|navpvt|rtk|fix|pose|odom|position|attitude|gimbal|rigid"
 )
 _NO_SENSOR = re.compile(r"parameter|setpoint|target|status|std_msgs|twist|velocity|home")
-_IMU = re.compile(r"(?:^|[/_])imu", re.IGNORECASE)
 
 
 class RigOrigin(StrEnum):
@@ -73,6 +74,7 @@ class Rig:
     depth: ImageStream | None
     values: Mapping[str, tuple[str, RigOrigin]]  # by role, as the user reads them
     unused: Mapping[str, str]  # the reason by topic
+    conflicts: Sequence[RigConflict] = ()
 
     def with_value(self, role: str, value: str, origin: RigOrigin) -> Rig:
         """The rig after something else has shown a value."""
@@ -103,46 +105,52 @@ def work_out_rig(
     streams, images = select_topics(log, select, settings.pose_topic, image_topic, has_images=True)
     assert images is not None  # noqa: S101 - they were asked for
     kalibr = next((one for one in settings.kalibr if one.fits(images.stream) or len(settings.kalibr) == 1), None)
-    notes, mount_origin = [], RigOrigin.TRANSFORM
+    notes = []
+    mount_origin = RigOrigin.TRANSFORM
+    conflict = None
     if kalibr and kalibr.imu_from_cam is not None:
-        if with_imu := _attach_to_imu(log, streams, images, kalibr.imu_from_cam):
+        body = streams.local or streams.vehicle
+        mount = find_kalibr_mount(log, body, images.frame, kalibr.imu_from_cam) if body else None
+        if mount is None:
+            notes.append("Kalibr's mount and time shift are not used: nothing says that the poses are those of its IMU")
+        elif mount.disagreement <= 1.0:
+            with_imu = attach_camera(log, images, mount.imu_frame, kalibr.imu_from_cam)
             streams, images = select_topics(with_imu, select, settings.pose_topic, images.stream, has_images=True)
             assert images is not None  # noqa: S101
             mount_origin = RigOrigin.FILE
-        else:
-            notes.append("Kalibr's mount and time shift are not used: nothing says that the poses are those of its IMU")
+        elif not any(settings.mount.lever_arm_m):
+            conflict = _describe_conflict(mount)
+            notes.append(f"{conflict.text}. The run starts from the transform; ingest.mount overrules both")
     shift_s = kalibr.time_shift_s if kalibr and mount_origin is RigOrigin.FILE else None
     lidar, depth = choose_references(streams.log, images, settings.lidar_topic, settings.depth_topic, notes)
     values = _describe_topics(streams, images, lidar, depth, settings)
     if streams.track:
         streams, of_camera = _find_offsets(streams, images, settings, mount_origin, shift_s)
         values |= _describe_world(streams, settings) | of_camera
+    if conflict and streams.local:
+        streams = replace(streams, offsets=_free_mount(streams.offsets, conflict))
     used = [images, lidar, depth, streams.track, streams.gimbal, None if streams.local else streams.vehicle]
-    unused, unknown = _list_unused(log, " ".join(one.stream for one in used if one).split())
+    used += [choice.best for choice in streams.choices]
+    unused, unknown = _list_unused(log, {stream.identity.topic for stream in used if stream})
     if unknown:
         notes.append(f"these topics are not used, since their types have no reader: {', '.join(unknown)}")
     streams = replace(streams, log=replace(streams.log, losses=(*streams.log.losses, *notes)))
-    return streams, images, Rig(lidar, depth, values, unused)
+    return streams, images, Rig(lidar, depth, values, unused, [conflict] if conflict else [])
 
 
-def _attach_to_imu(log: FlightLog, streams: LogStreams, images: ImageStream, imu_from_cam: Floats) -> FlightLog | None:
-    """The log with the camera on the IMU; None unless the poses lead to exactly one IMU."""
-    if (body := streams.local or streams.vehicle) is None:
-        return None
-    imus = {
-        edge.child for edge in vehicle_edges(log) if _IMU.search(edge.child) and place_sensor(log, edge.child, body)
-    }
-    if _IMU.search(body.child) or (body.child and "vins" in body.stream):
-        imus = {body.child}
-    if len(imus) != 1:
-        return None
-    frame = f"{images.frame} (Kalibr)"
-    turn = quaternion_from_rotation(imu_from_cam[:3, :3])
-    return replace(
-        log,
-        transforms=(*log.transforms, FixedTransform(imus.pop(), frame, imu_from_cam[:3, 3], turn, "Kalibr")),
-        images=tuple(replace(one, frame=frame) if one is images else one for one in log.images),
+def _describe_conflict(mount: KalibrMount) -> RigConflict:
+    apart_m = float(np.linalg.norm(mount.shift_m))
+    text = (
+        f"Kalibr's mount on {mount.imu_frame} and the bag's transform put the camera {100.0 * apart_m:.0f} cm and "
+        f"{np.degrees(mount.turn_rad):.0f} deg apart"
     )
+    return RigConflict(text=text, lever_arm_m=mount.shift_m.tolist() if apart_m > SAME_LEVER_M else [0.0, 0.0, 0.0])
+
+
+def _free_mount(offsets: CameraOffsets, conflict: RigConflict) -> CameraOffsets:
+    """Lets the adjustment estimate the mount, as far away as the other statement lies."""
+    lever_sigma_m = max(_LEVER_SIGMA_M, *map(abs, conflict.lever_arm_m))
+    return replace(offsets, lever_sigma_m=lever_sigma_m, boresight_sigma_rad=BORESIGHT_SIGMA_RAD)
 
 
 def _find_offsets(
@@ -195,26 +203,27 @@ def _describe_topics(
 ) -> dict[str, tuple[str, RigOrigin]]:
     named = {settings.image_topic, settings.lidar_topic, settings.depth_topic, *split_topics(settings.pose_topic)}
 
-    def describe(stream: str | None) -> tuple[str, RigOrigin]:
-        if stream is None:
-            return "-", RigOrigin.UNKNOWN
-        if stream in named:
-            return stream, RigOrigin.SETTING
-        driver = find_stream_driver(streams.log, stream).name
-        return (f"{stream} ({driver})", RigOrigin.DRIVER) if driver else (stream, RigOrigin.BAG)
+    def describe(name: str, driver: Driver) -> tuple[str, RigOrigin]:
+        if name in named:
+            return name, RigOrigin.SETTING
+        return (f"{name} ({driver.name})", RigOrigin.DRIVER) if driver.name else (name, RigOrigin.BAG)
 
-    lens = describe(next((one.stream for one in streams.log.cameras if one.frame == images.frame), None))
-    further = {"attitudes": None if streams.local else streams.vehicle, "LiDAR": lidar, "depth": depth}
-    return {
-        "images": describe(images.stream),
-        "lens": (PurePath(settings.camera_file).name, RigOrigin.FILE) if settings.camera_file else lens,
-        "poses": describe(streams.track.stream if streams.track else None),
-        **{role: describe(one.stream) for role, one in further.items() if one},
-    }
+    values = dict.fromkeys(("images", "lens", "poses"), ("-", RigOrigin.UNKNOWN))
+    attitudes = None if streams.local else streams.vehicle
+    roles: dict[str, PoseStream | ImageStream | SweepStream | None]
+    roles = {"images": images, "poses": streams.track, "attitudes": attitudes, "LiDAR": lidar, "depth": depth}
+    for role, stream in roles.items():
+        if stream:
+            values[role] = describe(stream.stream, find_stream_driver(streams.log, stream))
+    if settings.camera_file:
+        values["lens"] = PurePath(settings.camera_file).name, RigOrigin.FILE
+    elif lens := next((camera for camera in streams.log.cameras if camera.frame == images.frame), None):
+        values["lens"] = describe(lens.stream, find_driver(lens.stream))
+    return values
 
 
 def _describe_world(streams: LogStreams, settings: RigSettings) -> dict[str, tuple[str, RigOrigin]]:
-    driver = find_stream_driver(streams.log, streams.track.stream if streams.track else "")
+    driver = find_stream_driver(streams.log, require(streams.track))
     if streams.local:
         origin = RigOrigin.DRIVER if driver.is_z_up else RigOrigin.CONVENTION
         return {"up axis": (settings.up_axis, RigOrigin.SETTING) if settings.up_axis else ("z", origin)}
@@ -224,10 +233,10 @@ def _describe_world(streams: LogStreams, settings: RigSettings) -> dict[str, tup
     return {"heights": (driver.height_datum, origin) if driver.height_datum else ("as logged", RigOrigin.UNKNOWN)}
 
 
-def _list_unused(log: FlightLog, used: Sequence[str]) -> tuple[dict[str, str], list[str]]:
+def _list_unused(log: FlightLog, used: Collection[str]) -> tuple[dict[str, str], list[str]]:
     """The reason by topic of a sensor, and those that have no reader."""
-    streams = [one.stream for some in (log.images, log.sweeps, log.positions, log.attitudes, log.poses) for one in some]
-    read = {find_topic(stream) for stream in streams if ">" not in stream}
+    kinds = log.images, log.sweeps, log.positions, log.attitudes, log.poses
+    read = {stream.identity.topic for streams in kinds for stream in streams if not stream.identity.is_transform}
     reasons, unknown = {}, []
     for topic, kind in log.metadata["topics"].items():
         words = f"{topic.rpartition('/')[2]} {kind}".lower()

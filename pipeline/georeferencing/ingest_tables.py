@@ -14,7 +14,8 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.errors import EpiTransferError, UsageError
+from pipeline.engine.errors import EpiTransferError, MissingInformationError, UsageError
+from pipeline.engine.facts import require
 from pipeline.engine.progress import pluralize
 from pipeline.flight import OFFSET_SIGMAS
 from pipeline.geodesy.enu import AUTO_DATUM, EARTH, LOCAL_WORLD, EnuFrame, ecef_from_geodetic
@@ -147,6 +148,20 @@ def _tagged_datum(records: Sequence[PhotoRecord]) -> tuple[str, tuple[str, ...]]
 def _known(names: Sequence[str], values: Iterable[float]) -> dict[str, float]:
     """The finite values by column."""
     return {name: value for name, value in zip(names, values, strict=False) if np.isfinite(value)}
+
+
+def refuse_lists_without_heights(records: Sequence[PhotoRecord]) -> None:
+    """Raises an error if the only positions come from a file that has no heights."""
+    placed = [record for record in records if record.position or record.local_m]
+    listed = [record for record in placed if record.position and record.trust is PositionTrust.NAMED_FILE]
+    if listed and len(listed) == len(placed) and not any(map(best_height_datum, listed)):
+        raise MissingInformationError(
+            "E-LOG-05",
+            "the positions have no heights",
+            where=require(placed[0].position).source,
+            expected="a height for each photo",
+            hint="add a column ellipsoidal_m, amsl_m or above_home_m to that file",
+        )
 
 
 def _check_height(record: PhotoRecord, height_m: float | None, datum: str) -> PhotoRecord:

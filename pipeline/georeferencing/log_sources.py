@@ -11,8 +11,8 @@ from typing import Any
 from pipeline.engine.errors import EpiTransferError, InputError
 from pipeline.engine.work import Work
 from pipeline.georeferencing._rig import Rig, RigSettings, work_out_rig
-from pipeline.georeferencing.bag_topics import select_topics, split_topics
-from pipeline.georeferencing.log_streams import LogStreams
+from pipeline.georeferencing.bag_topics import select_topics
+from pipeline.georeferencing.log_streams import LogStreams, split_topics
 from pipeline.readers._logged_videos import find_logged_video
 from pipeline.readers.bags.bag_parts import group_parts, is_bag, read_parts
 from pipeline.readers.files import BAG_SUFFIXES, LOG_SUFFIXES, find_subtitles, is_url
@@ -80,7 +80,8 @@ def read_sources(
     read_logs = [source.streams.log for source in sources]
     topics = [(*log.poses, *(log.positions + log.attitudes if is_bag(log) else ())) for log in read_logs]
     known = sorted({topic.stream for some in topics for topic in some})
-    if sources and not set(split_topics(pose_topic)) <= set(known):
+    whole_topics = {stream.identity.topic for some in topics for stream in some}
+    if sources and not set(split_topics(pose_topic)) <= {*known, *whole_topics}:
         raise InputError(
             "E-BAG-25", "ingest.pose_topic names a topic without poses", found=str(pose_topic),
             where=", ".join(source.streams.log.location for source in sources),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import TypeVar
@@ -17,17 +17,16 @@ from pipeline.geometry.rotations import (
     quaternion_from_rotation,
     rotation_from_quaternion,
 )
+from pipeline.georeferencing._stream_choice import PoseRoles, PoseStream, StreamChoice
 from pipeline.georeferencing.exposure_alignment import LARGEST_DRIFT
 from pipeline.georeferencing.position_sources import ChosenPositions, Preference, choose_positions
 from pipeline.georeferencing.sensor_frames import (
     EARTH_FRAMES,
     FRD_FROM_FLU,
     SensorPlacement,
-    ancestors,
     place_sensor,
-    vehicle_edges,
 )
-from pipeline.readers.bags.frame_tree import BODY_FRAME
+from pipeline.readers._stream_identity import StreamSubject
 from pipeline.readers.flight_log import (
     EARLIEST_SHARE,
     NS_PER_S,
@@ -115,8 +114,6 @@ def _slope(time_s: Floats, rest_s: Floats) -> float:
     return slope if 3.0 * sigma < abs(slope) <= LARGEST_DRIFT else 0.0
 
 
-# 0.1 mm: less than the last digit of any log.
-_LEAST_STEP_DEG = 1e-9
 _ALIKE = 0.8
 _TOGETHER_NS = 200_000_000
 
@@ -179,6 +176,7 @@ class LogStreams:
     moving_arm: SensorPlacement | None = None  # replaces `lever_arm_m` where joints move the camera
     chosen: ChosenPositions | None = None  # where `positions` come from, in the log of an autopilot
     offsets: CameraOffsets = CameraOffsets()
+    choices: Sequence[StreamChoice[PoseStream]] = ()  # of the streams that place the camera
 
     def with_zone(self, offset_s: float) -> LogStreams:
         """The same in UTC, if the log has a local time that needs about this offset."""
@@ -239,27 +237,18 @@ def select_streams(
     y_up: bool = False,
     position_source: Preference = "auto",
 ) -> LogStreams:
-    """Selects the best streams of a log; by default the longest local poses, and the camera's frame from the log.
+    """Selects the best streams of a log; by default for the log's own camera.
 
     The log's transforms replace what is missing in the mount. `y_up`: y points up in the local frame, not z.
     """
     frames = [camera_frame, *(stream.frame for stream in log.images), *(stream.frame for stream in log.cameras)]
     frame = next(filter(None, frames), "")
-    positions = _most_active([p for p in log.positions if p.fused]) or _most_active(log.positions)
-    vehicle = _longest([a for a in log.attitudes if a.subject == "vehicle"])
-    gimbal = _best_gimbal(log)
-    local = _select_local_poses(log, pose_topic, frame)
-    if positions is not None and local is not None and pose_topic is None:
-        if vehicle is None and local.parent.lower() in EARTH_FRAMES and local.subject == "body":
-            q_wxyz = quaternion_from_rotation(ENU_FROM_NED.T @ rotation_from_quaternion(local.q_wxyz) @ FRD_FROM_FLU)
-            vehicle = AttitudeStream(
-                local.stream, local.time_ns, q_wxyz, "vehicle", "ned", local.segment, child=local.child
-            )
-        local = None
-    if local is not None:
-        positions = None
-    chosen, receivers = None, [one for one in log.positions if one.receiver and len(one.time_ns)]
-    if positions is not None and receivers:
+    roles = PoseRoles(log, frame, split_topics(pose_topic))
+    positions, vehicle, local, choices = _choose_track(roles)
+    gimbal = _best(roles.choose_gimbal())
+    chosen = None
+    receivers = [stream for stream in roles.select_named(log.positions) if stream.receiver]
+    if positions and receivers and (positions.fused or positions.receiver):
         chosen = choose_positions(positions if positions.fused else None, receivers, vehicle, position_source)
         positions = chosen.stream
     placement = place_sensor(log, frame, local or vehicle, positions)
@@ -287,6 +276,47 @@ def select_streams(
         _Z_UP_FROM_Y_UP if y_up else np.eye(3),
         moving_arm,
         chosen,
+        choices=choices,
+    )
+
+
+def split_topics(setting: str | None) -> list[str]:
+    """The topics in ingest.pose_topic."""
+    return [] if setting is None else [name.strip() for name in setting.split(",")]
+
+
+def _best(choice: StreamChoice[Stream] | None) -> Stream | None:
+    return choice.best if choice else None
+
+
+def _choose_track(
+    roles: PoseRoles,
+) -> tuple[PositionStream | None, AttitudeStream | None, LocalPoseStream | None, list[StreamChoice[PoseStream]]]:
+    """Positions, attitudes and local poses, and the choices that place the camera.
+
+    Positions on earth come before local poses, unless the user names these.
+    """
+    poses = roles.log.poses
+    on_earth = None if any(map(roles.is_named, poses)) else roles.choose_positions()
+    if on_earth is None:
+        local = roles.choose_local_poses(poses)
+        return None, _best(roles.choose_vehicle()), _best(local), [local] if local else []
+    # Poses that know where north is give attitudes too.
+    northed = roles.choose_local_poses([stream for stream in poses if stream.parent.lower() in EARTH_FRAMES])
+    of_poses = None
+    if northed and northed.best.subject == "body" and northed.best.identity.subject is not StreamSubject.SETPOINT:
+        of_poses = _as_attitudes(northed.best)
+    vehicle = roles.choose_vehicle(of_poses)
+    choices: list[StreamChoice[PoseStream] | None] = [on_earth, vehicle]
+    if vehicle and vehicle.best is of_poses:
+        choices.append(northed)
+    return on_earth.best, _best(vehicle), None, [choice for choice in choices if choice]
+
+
+def _as_attitudes(poses: LocalPoseStream) -> AttitudeStream:
+    q_wxyz = quaternion_from_rotation(ENU_FROM_NED.T @ rotation_from_quaternion(poses.q_wxyz) @ FRD_FROM_FLU)
+    return AttitudeStream(
+        poses.stream, poses.time_ns, q_wxyz, "vehicle", "ned", poses.segment, child=poses.child, identity=poses.identity
     )
 
 
@@ -304,36 +334,6 @@ def clock_problem(log: FlightLog, clock: ClockFit | None) -> str:
     return "; ".join(problems)
 
 
-def _longest(streams: Iterable[Stream]) -> Stream | None:
-    """The stream with most samples; of equal ones the first by name."""
-    listed = [stream for stream in streams if len(stream.time_ns)]
-    return min(listed, key=lambda stream: (-len(stream.time_ns), stream.stream)) if listed else None
-
-
-def _most_active(streams: Iterable[PositionStream]) -> PositionStream | None:
-    """The stream whose position changes most often.
-
-    Of nearly equal streams, the one with the fewest repeated positions wins: a stream that repeats the fixes of a
-    slower one has no more information. If positions do not change (a hover, named images), the longest stream wins.
-    """
-    listed = []
-    for stream in (stream for stream in streams if len(stream.time_ns)):
-        steps_deg = np.max(np.abs(np.diff((stream.latitude_deg, stream.longitude_deg))), axis=0)
-        listed.append((stream, int(np.count_nonzero(steps_deg > _LEAST_STEP_DEG))))
-    most = max((moves for _, moves in listed), default=0)
-    lively = [(stream, moves / len(stream.time_ns)) for stream, moves in listed if moves >= _ALIKE * most]
-    return min(lively, key=lambda p: (-p[1], -len(p[0].time_ns), p[0].stream))[0] if lively else None
-
-
-def _best_gimbal(log: FlightLog) -> AttitudeStream | None:
-    """The gimbal stream with most samples; streams in NED come before those that need the vehicle's attitude."""
-    streams = [a for a in log.attitudes if a.subject == "gimbal" and len(a.time_ns)]
-    most = max((len(a.time_ns) for a in streams), default=0)
-    full = [a for a in streams if len(a.time_ns) >= most / 2]
-    order = ("ned", "heading", "body")
-    return min(full, key=lambda a: (order.index(a.frame), -len(a.time_ns), a.stream)) if full else None
-
-
 def select_gimbal(streams: LogStreams, events: ExposureStream | None) -> tuple[LogStreams, str]:
     """The streams with the gimbal of the camera that made these exposures; and a warning if that stays unknown."""
     used = streams.gimbal
@@ -345,8 +345,8 @@ def select_gimbal(streams: LogStreams, events: ExposureStream | None) -> tuple[L
         if not any(_coincide(events, one) for one in others):
             return replace(streams, gimbal=gimbals[events.gimbal]), ""
     # The instances of one message, such as MNT[0] and MNT[1], are different devices.
-    message = used.stream.partition("[")[0]
-    unused = [name for name in gimbals if name != used.stream and name.partition("[")[0] == message]
+    of_message = [gimbal for gimbal in gimbals.values() if gimbal.identity.topic == used.identity.topic]
+    unused = [gimbal.stream for gimbal in of_message if gimbal.identity.instance != used.identity.instance]
     if not unused:
         return streams, ""
     return streams, (
@@ -358,22 +358,6 @@ def select_gimbal(streams: LogStreams, events: ExposureStream | None) -> tuple[L
 def _coincide(events: ExposureStream, other: ExposureStream) -> bool:
     """Whether two cameras are triggered together, so that their times do not tell them apart."""
     return bool(np.mean(nearest_index(other.time_ns, events.time_ns, _TOGETHER_NS) >= 0) > _ALIKE)
-
-
-def _select_local_poses(log: FlightLog, pose_topic: str | None, frame: str) -> LocalPoseStream | None:
-    """The named stream, or the longest: topics, then the /tf streams that carry the camera's frame, then other ones."""
-    if pose_topic is not None:
-        return next((poses for poses in log.poses if poses.stream == pose_topic), None)
-    parts = vehicle_edges(log)
-    joints, carriers = {(edge.parent, edge.child) for edge in parts}, set(ancestors(parts, frame))
-    streams = [poses for poses in log.poses if (poses.parent, poses.child) not in joints]
-    # A vehicle that hardly travels looks like a joint.
-    streams = streams or [poses for poses in log.poses if poses.parent != BODY_FRAME]
-    return (
-        _longest(poses for poses in streams if not poses.stream.startswith("/tf "))
-        or _longest(poses for poses in streams if poses.child in carriers)
-        or _longest(streams)
-    )
 
 
 def _fixed_pose(placement: SensorPlacement | None) -> tuple[Floats, Floats] | None:

@@ -69,7 +69,7 @@ def ancestors(edges: Iterable[Edge], frame: str) -> list[str]:
 
 def _may_be_body(log: FlightLog, root: str) -> bool:
     """Whether poses that name no frame may be those of the root of a tree. A driver's own tree ends at its sensor."""
-    others = {one.child for one in log.poses if ">" not in one.stream} | {one.frame for one in log.sweeps}
+    others = {one.child for one in log.poses if not one.identity.is_transform} | {one.frame for one in log.sweeps}
     return _name(root) == BODY_FRAME or not (root in others or _SENSOR_FRAME.search(_name(root)))
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -15,7 +14,7 @@ from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Bytes, Floats, Ints
 from pipeline.georeferencing._bag_images import write_bag_images
-from pipeline.georeferencing._key_frames import KeyFrames, select_looks
+from pipeline.georeferencing._key_frames import LOOK_PX, KeyFrames, select_looks
 from pipeline.georeferencing.camera_clock import format_time_span, no_overlap_hint
 from pipeline.georeferencing.camera_pose import camera_poses
 from pipeline.georeferencing.log_sources import LogSource
@@ -31,9 +30,8 @@ from pipeline.readers.bags.bag_sensor_data import (
 from pipeline.readers.files import frame_ids
 from pipeline.readers.flight_log import FlightLog, ImageStream
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration
-from pipeline.readers.photos.image_decoding import decode_image
 from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
-from pipeline.readers.photos.video import read_frames
+from pipeline.readers.photos.video import DecodedFrame, decode_frames
 
 # Parts of a stream are read in parallel. Each has enough images to make up for the seek.
 _IMAGES = 200
@@ -43,7 +41,7 @@ _NOISE_SHARE = 0.1
 _STRAIGHT_SHARE = 0.5
 # Without a spacing: the way after which an image is due, and the least way between those that are looked at.
 _USUAL_SPACING_M, _LEAST_SPACING_M = 1.0, 0.05
-# Files of a bag in one shard.
+# Written files in one shard.
 _FILES = 16
 _Job = tuple[int, LogSource, ImageStream, dict[int, Path]]  # With the number of the source, and the files by image
 
@@ -67,11 +65,14 @@ def extract_stream_images(
         name = partial(_name_files, folder, prefix.replace("/", "_"))
         has_track = any(streams.track for streams in logs)
         centres_m = _locate_images(source.streams, stream, logs, clock_offset_s) if has_track else None
-        if source.video:
-            files, size = name(_select_video_frames(work, source, stream, centres_m, spacing_m)), _IMAGES
-        else:
+        if not source.video:
             files = _write_from_bag(source, stream, centres_m, spacing_m, name, depth_folder)
-            size = max(_FILES, len(files) // _FILES)
+        elif centres_m is None:
+            files = _write_key_frames(source, name(_without_zoom(work, source, stream, select_looks(stream.time_ns))))
+        else:
+            spaced = select_by_spacing(centres_m, spacing_m or _USUAL_SPACING_M)
+            files = _write_frames(work, source, name(_without_zoom(work, source, stream, spaced)))
+        size = max(_FILES, len(files) // _FILES)
         listed = sorted(files.items())
         jobs += [(number, source, stream, dict(listed[begin : begin + size])) for begin in range(0, len(listed), size)]
     take = partial(_extract_shard, work.cache, calibration)
@@ -119,13 +120,7 @@ def _write_from_bag(
     return {number: file for number, file in {**of_due, **written}.items() if file}
 
 
-def _select_video_frames(
-    work: Work, source: LogSource, stream: ImageStream, centres_m: Floats | None, spacing_m: float | None
-) -> Ints:
-    if centres_m is None:
-        chosen = _select_by_motion(source, stream)
-    else:
-        chosen = select_by_spacing(centres_m, spacing_m or _USUAL_SPACING_M)
+def _without_zoom(work: Work, source: LogSource, stream: ImageStream, chosen: Ints) -> Ints:
     if source.recording:
         zooming = source.recording.is_zooming(stream.time_ns[chosen])
         if zooming.any() and not zooming.all():
@@ -168,14 +163,40 @@ def select_by_spacing(positions_enu_m: Floats, spacing_m: float) -> Ints:
     return np.array(chosen, np.int64)
 
 
-def _select_by_motion(source: LogSource, stream: ImageStream) -> Ints:
-    looks, key_frames, chosen = select_looks(stream.time_ns), KeyFrames(), []
-    for number, data, _ in _read_frames(source, stream, looks):
-        with suppress(ValueError):
-            if key_frames.accepts(decode_image(data, colour=False)):
-                chosen.append(number)
+def _write_key_frames(source: LogSource, candidates: dict[int, Path]) -> dict[int, Path]:
+    """Writes those frames of a video in which the scene has moved far enough."""
+    key_frames = KeyFrames()
+    frames = _decode_frames(source, candidates)
+    written = {
+        number: _write_frame(candidates[number], frame)
+        for number, frame in frames
+        if key_frames.accepts(frame.to_grey(LOOK_PX))
+    }
     # Without any detail, the later steps say what is wrong with the first image.
-    return np.unique(np.array(chosen or looks[:1], np.int64))
+    return written or _write_frame_shard(source, list(candidates.items())[:1])
+
+
+def _write_frames(work: Work, source: LogSource, files: dict[int, Path]) -> dict[int, Path]:
+    shards = work.map(partial(_write_frame_shard, source), list(files.items()), shard=_IMAGES, label="frames")
+    return {number: file for shard in shards for number, file in shard.items()}
+
+
+def _write_frame_shard(source: LogSource, numbered: Sequence[tuple[int, Path]]) -> dict[int, Path]:
+    """The file of a damaged frame does not exist."""
+    files = dict(numbered)
+    return files | {number: _write_frame(files[number], frame) for number, frame in _decode_frames(source, files)}
+
+
+def _write_frame(file: Path, frame: DecodedFrame) -> Path:
+    data, suffix = frame.encode()
+    file.with_suffix(suffix).write_bytes(data)
+    return file.with_suffix(suffix)
+
+
+def _decode_frames(source: LogSource, numbers: Iterable[int]) -> Iterable[tuple[int, DecodedFrame]]:
+    if source.recording:
+        return source.recording.decode_frames(np.fromiter(numbers, np.int64))
+    return decode_frames(source.video, numbers)
 
 
 def _no_positions_error(own: LogStreams, others: Sequence[LogStreams], stream: ImageStream) -> MissingInformationError:
@@ -204,9 +225,6 @@ def _extract_shard(
 ) -> list[tuple[PhotoRecord, LogStamp]]:
     out = []
     for number, source, stream, files in jobs:
-        for index, data, suffix in _read_frames(source, stream, np.array([*files])) if source.video else ():
-            files[index] = files[index].with_suffix(suffix)
-            files[index].write_bytes(data)
         given, what = (
             calibration or find_calibration(source.streams.log, stream.frame),
             "video" if source.video else "bag",
@@ -224,14 +242,6 @@ def _extract_shard(
             record = replace(record, time=time, time_source="header stamp" if time else "", notes=notes)
             out.append((record, LogStamp(number, time_ns)))
     return out
-
-
-def _read_frames(source: LogSource, stream: ImageStream, chosen: Ints) -> Iterable[tuple[int, bytes, str]]:
-    """Number, file content and suffix of some frames of a video."""
-    if source.recording:
-        return source.recording.read_frames(chosen)
-    numbers = dict(zip(stream.time_ns[chosen].tolist(), chosen.tolist(), strict=True))
-    return ((numbers[at_ns], data, suffix) for at_ns, data, suffix in read_frames(source.video, stream.time_ns[chosen]))
 
 
 def find_calibration(log: FlightLog, frame: str) -> CameraCalibration | None:

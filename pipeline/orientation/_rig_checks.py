@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
+from typing import Literal
 
 import cv2
 import numpy as np
@@ -24,6 +25,11 @@ _CLEARLY_LESS = 0.5
 _RIGID_RAD = np.radians(5.0)
 # In the costs of `VerticalClues`. A camera that looks along z may as well look down, and that is the convention.
 _CLEARLY_LIKELIER = 3.0
+# A drone leans by less, nine tenths of the time.
+_UPRIGHT_RAD = np.radians(35.0)
+# It clearly turns about one axis if the other one sways twice as much, and by at least this angle.
+_LEAST_TURN_RAD = np.radians(5.0)
+_Y, _Z = 1, 2
 
 
 def fits_other_lens(files: Sequence[Path], poses: CameraPose, named: Camera, other: Camera) -> bool:
@@ -82,6 +88,25 @@ def fit_boresight(world_from_body: Floats, world_from_camera: Floats) -> Floats 
     mounts = Rotation.from_matrix(each)
     off_rad = (mounts.mean().inv() * mounts).magnitude()
     return mounts[off_rad < 2.0 * _RIGID_RAD].mean().as_matrix() if np.median(off_rad) < _RIGID_RAD else None
+
+
+def find_up_axis(world_from_body: Floats, cameras: CameraPose) -> Literal["y", "z"] | None:
+    """By the logged attitudes (n, 3, 3) of the vehicle, and else by its cameras, which may hang at any roll.
+
+    None if the vehicle is upright with z, but its cameras with y, and its motion fits both.
+    """
+    # How much each axis of the world moves in the body. The vertical moves least.
+    _, sway_y, sway_z = np.linalg.norm(world_from_body.std(axis=0), axis=1)
+    stays_along = np.quantile(np.abs(world_from_body), 0.1, axis=0) > np.cos(_UPRIGHT_RAD)
+    if sway_y > max(2.0 * sway_z, _LEAST_TURN_RAD):
+        return "z"
+    if not is_y_up(cameras):
+        turns_about_y = sway_z > max(2.0 * sway_y, _LEAST_TURN_RAD)
+        is_vehicle = not np.allclose(world_from_body, cameras.rotation, atol=_RIGID_RAD)
+        return "y" if is_vehicle and stays_along[_Y, _Z] and turns_about_y else "z"
+    if not stays_along[_Z, _Z]:
+        return "y"
+    return None if stays_along[_Y, _Y] and np.median(world_from_body[:, _Y, _Y]) > 0.0 else "z"
 
 
 def is_y_up(poses: CameraPose) -> bool:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
+from itertools import pairwise
 from pathlib import Path
 
 import cv2
@@ -72,15 +73,19 @@ class LinkFeatures:
 
         return detect_features(np.asarray(cv2.createCLAHE(4.0, (6, 6)).apply(grey), np.uint8), self.most)
 
+    def extract(self, grey: Bytes, camera: Camera) -> Features:
+        """The features of an image of any size, in the pixels of its camera."""
+        full = camera.width, camera.height
+        scale = min(2.0, math.sqrt(self.image_area_px / math.prod(full)))
+        size = math.ceil(scale * full[0]), math.ceil(scale * full[1])
+        found = self.detect(resize_quickly(grey, size))
+        return replace(found, pixels=to_full_pixels(found.pixels, size, full))
+
     def read(self, photo: LinkedPhoto, cache: Path) -> Features:
         """The features of a photo, from the cache if possible."""
 
         def extract() -> Features:
-            full = photo.camera.width, photo.camera.height
-            scale = min(2.0, math.sqrt(self.image_area_px / math.prod(full)))
-            size = math.ceil(scale * full[0]), math.ceil(scale * full[1])
-            found = self.detect(resize_quickly(read_working_copy(photo.file, cache), size))
-            return _on_scene(replace(found, pixels=to_full_pixels(found.pixels, size, full)), photo)
+            return _on_scene(self.extract(read_working_copy(photo.file, cache), photo.camera), photo)
 
         return keep_features(photo.file, f"quick-1 {cv2.__version__} {self}", cache, extract)
 
@@ -203,6 +208,15 @@ def link_photos(
             link = fit_link(ref, src, *_match_rectified(cache, ref, src, matches[0][seeds], matches[1][seeds]), options)
         links.append(link)
         count_item()
+    return [link for link in links if link is not None]
+
+
+def link_row(frames: Iterable[tuple[LinkedPhoto, Bytes]], options: OrientationOptions) -> list[Link]:
+    """Links each of some grey images in memory to the one before it."""
+    described = ((photo, _describe(SMALL_FEATURES.extract(grey, photo.camera))) for photo, grey in frames)
+    links = (
+        fit_link(ref, src, *_match(of_ref, of_src), options) for (src, of_src), (ref, of_ref) in pairwise(described)
+    )
     return [link for link in links if link is not None]
 
 

@@ -16,6 +16,7 @@ import numpy.typing as npt
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import ned_from_frd, quaternion_from_rotation
+from pipeline.readers._stream_identity import StreamIdentity
 from pipeline.readers.calibration_checks import StatedCamera
 
 Nanoseconds = npt.NDArray[np.int64]
@@ -23,6 +24,8 @@ Frame = Literal["ned", "heading", "body"]
 Subject = Literal["antenna", "body", "camera"]
 
 NS_PER_S, NS_PER_MS, NS_PER_US = 1_000_000_000, 1_000_000, 1_000
+# Of a stream that is the only one of its kind.
+_NO_IDENTITY = StreamIdentity()
 CUT = "the file ends in the middle of a record"
 
 
@@ -103,6 +106,7 @@ class PositionStream(_OptionalColumns):
     height_source: HeightSource | None = None  # Of a filter, if the log says
     delay_sigma_s: float = math.nan  # Of the constant error of the times; NaN if it is unknown for the format
     subject: Subject = "body"  # A vehicle logs its body; PPK gives an antenna, and a list the camera
+    identity: StreamIdentity = _NO_IDENTITY
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +122,7 @@ class AttitudeStream(_OptionalColumns):
     image_names: tuple[str, ...] = ()
     child: str = ""  # Name of the coordinate frame with these attitudes in a bag, or empty
     at_exposures: bool = False  # Logged only with each photo: a sample holds around its time, and is not interpolated
+    identity: StreamIdentity = _NO_IDENTITY
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,6 +155,7 @@ class LocalPoseStream(_OptionalColumns):
     segment: Ints = field(default_factory=_no_values)
     sigma_horizontal_m: Floats = field(default_factory=_no_values)  # Of x and of y; NaN if not stated
     sigma_vertical_m: Floats = field(default_factory=_no_values)  # Of z
+    identity: StreamIdentity = _NO_IDENTITY
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,6 +181,7 @@ class ImageStream:
     height: int
     note: str = ""  # Known problem of the times, or empty
     log_ns: Nanoseconds | None = None  # (n,) when a bag recorded them; its index finds them by these times
+    identity: StreamIdentity = _NO_IDENTITY
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,6 +205,7 @@ class SweepStream:
     fields: tuple[str, ...]  # Of the points
     points: int  # Total number
     log_ns: Nanoseconds | None = None  # As in `ImageStream`
+    identity: StreamIdentity = _NO_IDENTITY
 
 
 @dataclass(frozen=True, slots=True)
@@ -286,6 +294,7 @@ class MessageTable:
     stream: str  # Message name, with the instance if there are several
     time_ns: Nanoseconds
     columns: Mapping[str, AnyArray]  # (n,) values by field name
+    identity: StreamIdentity = _NO_IDENTITY
 
     def __len__(self) -> int:
         return len(self.time_ns)
@@ -300,7 +309,7 @@ class MessageTable:
     def select(self, which: AnyArray) -> MessageTable:
         """Selects messages by mask or indices."""
         columns = {name: values[which] for name, values in self.columns.items()}
-        return MessageTable(self.stream, self.time_ns[which], columns)
+        return MessageTable(self.stream, self.time_ns[which], columns, self.identity)
 
     def sort(self, losses: list[str]) -> MessageTable:
         """Sorts the messages by time; see `time_order`."""

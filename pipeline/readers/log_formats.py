@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import re
 from pathlib import Path
 from typing import Any
 
@@ -50,6 +51,11 @@ def read_log(
     """
     is_folder = not is_url(location) and Path(location).is_dir()
     head = b"" if is_folder else read_source(location, HEAD_BYTES)
+    if _is_json(head):
+        raise InputError(
+            "E-LOG-01", "the file is JSON, which is not read as a log", where=location,
+            hint="write its positions as a CSV file with a header such as image,latitude,longitude,altitude",
+        )  # fmt: skip
     if reader := _find_reader(head, location):
         if reader is trajectory:
             return trajectory.read(location, PositionSettings(positions_crs, position_datum, position_epoch))
@@ -74,6 +80,12 @@ def read_log(
     )  # fmt: skip
 
 
+def _is_json(head: bytes) -> bool:
+    return bool(re.match(r'[\s\[]*(\{\s*"|\[\s*[\["])', decode_text(head)[:200]))
+
+
 def _find_reader(head: bytes, location: str) -> Any | None:
+    if _is_json(head):
+        return None
     readers = (importlib.import_module(f"pipeline.readers.{name}") for name in _FORMATS)
     return next((reader for reader in readers if reader.is_format(head, location)), None)

@@ -19,7 +19,7 @@ from pipeline.readers.flight_log import NS_PER_S, ImageStream, Nanoseconds, near
 from pipeline.readers.gps_time import ZONE_STEP_S
 from pipeline.readers.logs.dji_srt import Subtitles, parse_subtitles
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration, camera_from_subtitles, zoom_camera
-from pipeline.readers.photos.video import describe_video, read_frames, read_subtitle_track
+from pipeline.readers.photos.video import DecodedFrame, FrameIndex, decode_frames, index_video, read_subtitle_track
 from pipeline.readers.text.text_table import load_text
 
 # A video and its subtitles end within one subtitle and this time.
@@ -43,6 +43,7 @@ class VideoFile:
     duration_s: float
     created_s: float  # Since 1970 in an unknown time zone; NaN if not stated
     unread_track: str = ""  # The type of a data track that may hold poses
+    index: FrameIndex | None = None
 
     @property
     def track_note(self) -> str:
@@ -93,15 +94,19 @@ class VideoRecording:
         times = [file.frames.time_ns + round(at_s * NS_PER_S) for file, at_s in zip(self.files, starts_s, strict=True)]
         return replace(self.files[0].frames, time_ns=np.concatenate(times))
 
-    def read_frames(self, numbers: Ints) -> Iterator[tuple[int, bytes, str]]:
-        """Yields frames by their ascending numbers: number, PNG and suffix. Damaged frames are skipped."""
+    def decode_frames(self, numbers: Ints) -> Iterator[tuple[int, DecodedFrame]]:
+        """Yields frames by their ascending numbers. Damaged frames are skipped."""
         first = 0
         for file in self.files:
-            time_ns = file.frames.time_ns
-            own = numbers[(numbers >= first) & (numbers < first + len(time_ns))] - first
-            for at_ns, data, suffix in read_frames(file.location, time_ns[own]) if len(own) else ():
-                yield first + int(np.searchsorted(time_ns, at_ns)), data, suffix
-            first += len(time_ns)
+            end = first + len(file.frames.time_ns)
+            if in_file := (numbers[(numbers >= first) & (numbers < end)] - first).tolist():
+                for number, frame in decode_frames(file.location, in_file, file.index):
+                    yield first + number, frame
+            first = end
+
+    def read_frames(self, numbers: Ints) -> Iterator[tuple[int, bytes, str]]:
+        """The same as number, PNG and suffix."""
+        return ((number, *frame.encode(lossless=True)) for number, frame in self.decode_frames(numbers))
 
     def camera_at(self, at_ns: int, given: CameraCalibration | None) -> CameraCalibration:
         """The camera at a time of the subtitles. A calibration `given` by the user is that of the least zoom."""
@@ -133,7 +138,7 @@ class VideoRecording:
 
 def read_video_file(location: str) -> tuple[VideoFile, Subtitles | None]:
     """Reads the frame times of a video, and the subtitles beside it or inside it."""
-    frames, facts = describe_video(location)
+    frames, facts, index = index_video(location)
     # An editor may replace the time in the file, but not that in its name.
     named = re.match(r"DJI_(\d{8})(\d{6})_", PurePath(location).name)
     try:
@@ -141,7 +146,7 @@ def read_video_file(location: str) -> tuple[VideoFile, Subtitles | None]:
         created_s = datetime.fromisoformat(created).replace(tzinfo=UTC).timestamp()
     except ValueError:
         created_s = nan
-    file = VideoFile(location, frames, facts["duration_s"], created_s, facts.get("unread_track", ""))
+    file = VideoFile(location, frames, facts["duration_s"], created_s, facts.get("unread_track", ""), index)
     inside = subtitles_inside(location)
     if (name := find_subtitles(location)) is None:
         return file, inside

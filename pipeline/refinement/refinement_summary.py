@@ -14,6 +14,7 @@ from pipeline.engine.progress import pluralize
 from pipeline.refinement.flight.focal_length import is_determined
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS
 from pipeline.refinement.flight.refined_flight import LOST_PHOTO, WRONG_PAIR, EstimatedParameter, RefinedFlight
+from pipeline.refinement.flight.systematic_errors import LEVER
 from pipeline.refinement.pair.refined_pair import FLIGHT, NONE
 
 _ONLY_IN_REPORT = frozenset(
@@ -71,6 +72,9 @@ def measure_refinement(pairs: pa.Table, flight: RefinedFlight | None) -> RefineF
     kept = {name: frame for name, frame in flight.frames.items() if name not in flight.lost_frames}
     if flight.flight_shifts:
         facts |= RefineFacts(flight_shifts=list(flight.flight_shifts))
+    sigmas = {parameter.name: parameter.sigma for parameter in flight.systematic_errors}
+    if sigmas.keys() >= {*LEVER}:
+        facts |= RefineFacts(lever_sigma_m=[sigmas[name] for name in LEVER])
     return facts | RefineFacts(
         shared_errors=_label_parameters(flight.systematic_errors),
         observation_groups=list(flight.groups),

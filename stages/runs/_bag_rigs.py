@@ -10,11 +10,12 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.errors import MissingInformationError
-from pipeline.engine.facts import IngestFacts, RigidMount
+from pipeline.engine.facts import IngestFacts, RigConflict, RigidMount
 from pipeline.engine.progress import say
 from pipeline.engine.stage import Context
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.enu import EnuFrame
+from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import (
     FRD_FROM_RDF,
@@ -29,13 +30,17 @@ from pipeline.georeferencing.log_streams import LogStreams, Mount
 from pipeline.georeferencing.photo_poses import LogStamp
 from pipeline.georeferencing.stream_extraction import find_calibration
 from pipeline.images.image_files import RUN_IMAGES
-from pipeline.orientation._rig_checks import fit_boresight, fits_other_lens, is_y_up
+from pipeline.orientation._rig_checks import find_up_axis, fit_boresight, fits_other_lens
 from pipeline.orientation.oriented_tables import OrientedTables
+from pipeline.readers.bags._drivers import find_stream_driver
 from pipeline.readers.files import find_logs
+from pipeline.readers.flight_log import Nanoseconds
+from pipeline.readers.interpolation import rotations_at
 from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
 from stages.runs.settings import IngestConfig
 
 Images = Sequence[tuple[PhotoRecord, LogStamp]]
+_SAME_RIG_RAD = 2.0 * BORESIGHT_SIGMA_RAD
 
 
 def check_lenses(context: Context, sources: Sequence[LogSource], images: Images) -> tuple[list[LogSource], Images]:
@@ -64,23 +69,38 @@ def check_lenses(context: Context, sources: Sequence[LogSource], images: Images)
 
 
 def check_up_axes(context: Context, sources: Sequence[LogSource], images: Images) -> list[LogSource]:
-    """Turns local poses upright if their cameras show that y points up."""
-    revised = list(sources)
-    for number, source in enumerate(sources):
-        rig, own = source.rig, _select(images, number)
-        if (
-            rig
-            and own
-            and rig.comes_from("up axis", RigOrigin.CONVENTION)
-            and is_y_up(_find_poses(source.streams, own))
-        ):
-            rig = rig.with_value("up axis", "y", RigOrigin.PHOTOS)
-            revised[number] = replace(source, streams=source.streams.with_y_up(), rig=rig)
-            context.warn(
-                f"{source.streams.log.location}: the photos are upright if y points up, so the map has (x, -z, y) of "
-                "the poses. To keep their axes: --set ingest.up_axis=z"
-            )
-    return revised
+    """Turns local poses upright if vehicle and cameras show that y points up."""
+    return [_check_up_axis(context, source, _select(images, number)) for number, source in enumerate(sources)]
+
+
+def _check_up_axis(context: Context, source: LogSource, images: Images) -> LogSource:
+    rig = source.rig
+    streams = source.streams
+    if not (rig and streams.local and images and rig.comes_from("up axis", RigOrigin.CONVENTION)):
+        return source
+    cameras = _find_poses(streams, images)
+    bodies = rotations_at(streams.local, _list_times(streams, images))
+    known = np.isfinite(cameras.rotation[:, 0, 0] + bodies[:, 0, 0])
+    if not known.any():
+        return source
+    axis = find_up_axis(bodies[known], CameraPose(cameras.rotation[known], cameras.centre[known]))
+    if axis is None:
+        # Only systems for motion capture are known to break the convention of ROS.
+        axis = "y" if find_stream_driver(streams.log, streams.local).is_motion_capture else "z"
+        if axis == "y" or rig.comes_from("boresight", RigOrigin.PHOTOS):
+            text = f"the vehicle is upright if z points up, but the photos if y does (taken: {axis})"
+            rig = replace(rig, conflicts=[*rig.conflicts, RigConflict(text=text)])
+    if axis == "z":
+        return replace(source, rig=rig)
+    context.warn(
+        f"{streams.log.location}: the rig is upright if y points up, so the map has (x, -z, y) of the poses. "
+        "To keep their axes: --set ingest.up_axis=z"
+    )
+    return replace(source, streams=streams.with_y_up(), rig=rig.with_value("up axis", "y", RigOrigin.PHOTOS))
+
+
+def _list_times(streams: LogStreams, images: Images) -> Nanoseconds:
+    return np.array([stamp.log_ns + streams.offsets.delay_ns for _, stamp in images], np.int64)
 
 
 def estimate_mounts(
@@ -94,7 +114,8 @@ def estimate_mounts(
     replaced = {name for name, verdict in oriented.verdicts.items() if verdict.yaw}
     names, locations = frames["frame_id"].to_pylist(), frames["image"].to_pylist()
     row_of = {location: row for row, location in enumerate(locations) if names[row] in replaced}
-    revised, is_changed = list(sources), False
+    revised = list(sources)
+    estimated: list[Floats] = []
     for number, source in enumerate(sources):
         streams, every = source.streams, _select(images, number)
         own = [one for one in every if one[0].location in row_of]
@@ -105,6 +126,8 @@ def estimate_mounts(
         ahead = _find_poses(replace(streams, body_from_camera=np.eye(3)), own).rotation
         if (mount := fit_boresight(ahead @ FRD_FROM_RDF.T, seen @ FRD_FROM_RDF.T)) is None:
             continue
+        # The adjustment has one correction for all bags, so those of one rig must start from one mount.
+        mount = next((other for other in estimated if np.allclose(other, mount, atol=_SAME_RIG_RAD)), mount)
         rig = source.rig.with_value("boresight", describe_boresight(mount), RigOrigin.PHOTOS)
         if streams.local is None:
             angles = "yaw_deg={:.0f}, pitch_deg={:.0f}, roll_deg={:.0f}".format(*np.degrees(mount_angles(mount)))
@@ -117,8 +140,9 @@ def estimate_mounts(
         streams = replace(
             streams, body_from_camera=mount, offsets=replace(streams.offsets, boresight_sigma_rad=sigma_rad)
         )
-        revised[number], is_changed = replace(source, streams=streams, rig=rig), True
-    return revised if is_changed else None
+        revised[number] = replace(source, streams=streams, rig=rig)
+        estimated.append(mount)
+    return revised if estimated else None
 
 
 def _select(images: Images, number: int) -> Images:
@@ -128,31 +152,37 @@ def _select(images: Images, number: int) -> Images:
 def _find_poses(streams: LogStreams, images: Images) -> CameraPose:
     if streams.track is None:
         return CameraPose(np.full((len(images), 3, 3), np.nan), np.full((len(images), 3), np.nan))
-    found = camera_poses(streams, np.array([stamp.log_ns + streams.offsets.delay_ns for _, stamp in images], np.int64))
+    found = camera_poses(streams, _list_times(streams, images))
     return CameraPose(found.rotation, found.centre_m)
 
 
 def count_references(sources: Sequence[LogSource], depth_folder: Path) -> IngestFacts:
     """What the bags offer for a score."""
     returns = sum(one.rig.lidar.points for one in sources if one.rig and one.rig.lidar and one.streams.track)
-    facts, count = IngestFacts(sweep_points=returns), len([*depth_folder.glob("*.png")])
+    facts, count = IngestFacts(sweep_points=returns), len([*depth_folder.glob("*")])
     return facts | IngestFacts(depth_images=count) if count else facts
 
 
 def keep_rigs(sources: Sequence[LogSource]) -> IngestFacts:
     """Prints the rigs; returns them, with the mount that the adjustment starts from."""
-    facts, rows = IngestFacts(), {}
+    rows = {}
+    conflicts: list[RigConflict] = []
+    mounts = []
     for source in sources:
         streams = source.streams
         if source.rig:
             rows[PurePath(streams.log.location).name] = source.rig.list_rows()
+            conflicts += source.rig.conflicts
             say("\n".join(source.rig.tabulate(streams.log.location)))
         if streams.offsets.is_uncertain and streams.body_from_camera is not None:
             angles_deg = np.degrees(mount_angles(streams.body_from_camera)).tolist()
             lever_m = streams.lever_arm_m.tolist()
-            mount = RigidMount(angles_deg=angles_deg, lever_arm_m=lever_m, delay_s=streams.offsets.delay_s)
-            facts = IngestFacts(rigid_mount=mount)
-    return facts | IngestFacts(rigs=rows) if rows else facts
+            mounts.append(RigidMount(angles_deg=angles_deg, lever_arm_m=lever_m, delay_s=streams.offsets.delay_s))
+    is_estimated = any(source.streams.offsets.boresight_sigma_rad for source in sources)
+    if is_estimated and any(mount != mounts[0] for mount in mounts):
+        conflicts.append(RigConflict(text="the bags have different mounts, but share one estimate of it"))
+    facts = {"rigs": rows, "rig_conflicts": conflicts, "rigid_mount": mounts[0] if mounts else None}
+    return IngestFacts.of({name: value for name, value in facts.items() if value})
 
 
 def write_sweep_plans(

@@ -95,6 +95,12 @@ WRONG_RESULTS = (
         "unreleased", "ingest", RunTraits.is_oblique_without_attitudes,
     ),
     WrongResult(
+        "from bags with several sensors, or with a camera that hangs upside down",
+        "**Kalibr's mount could go to the IMU of a LiDAR, and the map could lie on its side.** Two receivers on one "
+        "topic were mixed. Sweeps on a LiDAR's own clock were a turn late",
+        "unreleased", "ingest", RunTraits.has_bags,
+    ),
+    WrongResult(
         "scores against tiles or rasters",
         "**The measured errors of 0.5.0 held predicted ones for plants and walls, and could be far too small.** Sigmas "
         "kept a shift that the errors had lost, so a bent or noisy map could be `good`",

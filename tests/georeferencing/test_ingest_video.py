@@ -169,7 +169,7 @@ def ingest(place: Path, **keys: Any) -> Recorder:
 
 def number(row: dict[str, Any]) -> int:
     """Which frame of the video a row says it is; it must be in the run's images."""
-    assert row["image"] == f"run://images/{row['frame_id']}.png"
+    assert row["image"] == f"run://images/{row['frame_id']}.jpg"
     name, _, digits = row["frame_id"].rpartition("_")
     assert (name, len(digits)) == ("DJI_0007", 6)
     return int(digits)
@@ -204,7 +204,7 @@ def test_frames_by_the_way_with_the_gimbal_of_the_subtitles(video: Path, tmp_pat
         check_place(row, number(row) / 10.0, RTK_M, RTK_DEG + 1e-6)
         assert row["time_source"] == "log stamp"
         assert row["pose_source"].startswith("DJI subtitles: SRT + gimbal")
-        assert told((found.output_path("images") / f"{row['frame_id']}.png").read_bytes()) == number(row)
+        assert told((found.output_path("images") / f"{row['frame_id']}.jpg").read_bytes()) == number(row)
     assert found.known["height_datum"] == "takeoff"
     (camera,) = found.rows("cameras")
     assert (camera["width"], camera["fx"], camera["distortion"][0]) == (WIDTH, 110.0, -0.1)

@@ -47,7 +47,7 @@ def check_places(found: Recorder) -> list[float]:
     """The times that the frames show; each must be at the place of its time."""
     times_s = []
     for row in found.rows("frames"):
-        times_s.append(told((found.output_path("images") / f"{row['frame_id']}.png").read_bytes()) / RATE_HZ)
+        times_s.append(told((found.output_path("images") / f"{row['frame_id']}.jpg").read_bytes()) / RATE_HZ)
         place_m = HOME.enu_from_geodetic(row["latitude_deg"], row["longitude_deg"], 430.0)
         assert place_m[:2] == pytest.approx(PATH.at(times_s[-1])[:2], abs=0.1)
     return times_s

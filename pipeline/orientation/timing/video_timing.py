@@ -6,13 +6,11 @@ much it turns. None of these needs a heading, a scale or an exact lens.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import pairwise
-from pathlib import Path, PurePath
-from tempfile import TemporaryDirectory
+from pathlib import PurePath
 
 import numpy as np
 
@@ -25,7 +23,8 @@ from pipeline.georeferencing.camera_clock import OFFSET_MARGIN, choose_offset
 from pipeline.georeferencing.camera_pose import LoggedTrack
 from pipeline.georeferencing.log_sources import LogSource
 from pipeline.images.image_files import ImageFile
-from pipeline.orientation.links import SMALL_FEATURES, Link, LinkedPhoto, link_photos, unit_vectors
+from pipeline.images.reading import stretch_contrast
+from pipeline.orientation.links import Link, LinkedPhoto, link_row, unit_vectors
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.readers.flight_log import NS_PER_S, nearest_index
 from pipeline.readers.interpolation import find_brackets, interpolate, rotations_at
@@ -38,6 +37,8 @@ _SHORTEST_STEP_S, _LONGEST_STEP_S = 0.4, 3.0
 # Frames are linked in rows of `_ROW`. Checking the subtitles needs fewer rows than searching them.
 _ROW, _ROWS_TO_CHECK, _ROWS_TO_SEARCH = 9, 4, 30
 _FEWEST_STEPS = 6
+# The longer side of the frames that are linked.
+_SMALL_PX = 960
 # The course of a step is compared with those 4 and 8 steps before, so that wide curves show too.
 _BEND_STEPS = (4, 8)
 # Sigma of the length of a step and of the camera's turn, as a share.
@@ -197,7 +198,7 @@ def _measure_steps(work: Work, video: VideoRecording, track: LoggedTrack, option
     rows = [numbers[first : first + _ROW] for first in range(0, len(numbers) - 1, _ROW - 1)]
     count = min(len(rows), _ROWS_TO_SEARCH if video.spare_s and not video.lead_s else _ROWS_TO_CHECK)
     rows = [rows[k] for k in np.linspace(0, len(rows) - 1, count).round().astype(int)]
-    shards = work.map(partial(_link_rows, work.scratch, video, options), rows, shard=1, label="videos")
+    shards = work.map(partial(_link_rows, video, options), rows, shard=1, label="videos")
     links = [link for shard in shards for link in shard]
     cosines = [[_bend_cosine(links, k - back, k) for k in range(len(links))] for back in _BEND_STEPS]
     return _Steps(
@@ -218,17 +219,17 @@ def _bend_cosine(links: Sequence[Link], first: int, last: int) -> float:
     return float(direction @ links[last].direction)
 
 
-def _link_rows(scratch: Path, video: VideoRecording, options: OrientationOptions, rows: Sequence[Ints]) -> list[Link]:
+def _link_rows(video: VideoRecording, options: OrientationOptions, rows: Sequence[Ints]) -> list[Link]:
     """Links each frame of one row to the frame before it."""
     (numbers,) = rows
-    unknown, time_ns = CameraPose(np.full((3, 3), np.nan), np.zeros(3)), video.images.time_ns
-    with TemporaryDirectory(dir=scratch) as folder:
-        photos = []
-        for number, data, suffix in video.read_frames(numbers):
-            (file := Path(folder) / f"{number}{suffix}").write_bytes(data)
-            camera = video.camera_at(int(time_ns[number]), None).camera
-            photos.append(LinkedPhoto(number, ImageFile(str(file), hashlib.sha256(data).hexdigest()), camera, unknown))
-        return link_photos(Path(folder), SMALL_FEATURES, [pair[::-1] for pair in pairwise(photos)], options=options)
+    unknown = CameraPose(np.full((3, 3), np.nan), np.zeros(3))
+    time_ns = video.images.time_ns
+    frames = []
+    for number, frame in video.decode_frames(numbers):
+        camera = video.camera_at(int(time_ns[number]), None).camera
+        photo = LinkedPhoto(number, ImageFile("", ""), camera, unknown)
+        frames.append((photo, stretch_contrast(frame.to_grey(_SMALL_PX))))
+    return link_row(frames, options)
 
 
 def _angles_rad(rotations: Floats) -> Floats:

@@ -11,10 +11,16 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
+from pipeline.readers._stream_identity import StreamSubject
 from pipeline.readers.bags.frame_tree import BODY_FRAME
-from pipeline.readers.flight_log import FlightLog
-
-_MOTION_CAPTURE_M = 0.001
+from pipeline.readers.flight_log import (
+    AttitudeStream,
+    FlightLog,
+    ImageStream,
+    LocalPoseStream,
+    PositionStream,
+    SweepStream,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,9 +34,14 @@ class Driver:
     frame: str = "{}"  # what the frame of their headers stands for
     child: str = ""  # whose poses they are, if they do not say
     is_z_up: bool = False  # whether that is certain
-    typical_error_m: float = 0.05  # of local poses; it only ranks them
+    is_motion_capture: bool = False
     has_attitudes: bool = False  # whether a bare quaternion is the vehicle's attitude
     status_topic: str = ""  # beside a receiver's topic: DJI's type of each fix
+
+    @property
+    def is_autopilot(self) -> bool:
+        """Whether its attitudes come from the filter that flies the vehicle."""
+        return self.name in ("PX4", "MAVROS", "ArduPilot", "DJI OSDK", "DJI PSDK")
 
 
 _DJI, _DDS = r"dji_(?:osdk_ros|sdk)/", r"(?:^|/)ap/(?:v\d+/)?"
@@ -49,9 +60,9 @@ _DRIVERS = (
     Driver("DJI PSDK", r"psdk_ros2/rtk_position ", height_datum="", status_topic="rtk_position_info"),
     Driver("DJI PSDK", r"psdk_ros2/attitude ", has_attitudes=True),
     Driver("DJI PSDK", r"psdk_ros2/", height_datum=""),
-    Driver("VRPN", r"vrpn", typical_error_m=_MOTION_CAPTURE_M),
-    Driver("mocap4r2", r" mocap(?:4r2)?_msgs/", typical_error_m=_MOTION_CAPTURE_M),
-    Driver("motion capture", r"vicon|optitrack|natnet|qualisys|mocap", typical_error_m=_MOTION_CAPTURE_M),
+    Driver("VRPN", r"vrpn", is_motion_capture=True),
+    Driver("mocap4r2", r" mocap(?:4r2)?_msgs/", is_motion_capture=True),
+    Driver("motion capture", r"vicon|optitrack|natnet|qualisys|mocap", is_motion_capture=True),
     Driver("RealSense", r"/device_\d+/sensor_\d|/(?:color|depth|infra\d|aligned_depth_to_\w+)/"),
     Driver("Velodyne", r" velodyne_msgs/", unused="packets; record velodyne_points"),
     Driver("Velodyne", r"velodyne"),
@@ -63,6 +74,24 @@ _DRIVERS = (
     Driver(),
 )
 STATUS_TOPICS = tuple(f"/{driver.status_topic}" for driver in _DRIVERS if driver.status_topic)
+# Only the name of a topic says what its poses, pictures or points are. The first row that fits counts.
+_SUBJECTS = {
+    "pose": ((r"setpoint|goal|target|desired|command|cmd|initialpose", StreamSubject.SETPOINT),),
+    "image": (
+        (r"disparity|confidence|mask|segment|semantic|label|debug|overlay|annotat|detect", StreamSubject.DERIVED),
+        (r"depth", StreamSubject.DEPTH),
+        (r"thumb|preview", StreamSubject.DERIVED),
+        (r"infra|thermal|(?:^|[/_])ir(?:[/_\d]|$)", StreamSubject.INFRARED),
+        (r"", StreamSubject.SCENE),
+    ),
+    "sweep": (
+        (r"depth", StreamSubject.DEPTH),
+        (r"map|registered|filter|voxel|surround|feature|downsampl|obstacle", StreamSubject.DERIVED),
+        (r"", StreamSubject.SCENE),
+    ),
+}
+# A device with such a name has colour images too.
+_DEPTH_CAMERA = re.compile(r"^/?(?:\w+depth\w*|depth\w+)/")
 
 
 @lru_cache(maxsize=1024)
@@ -71,12 +100,17 @@ def find_driver(topic: str, type_name: str = "") -> Driver:
     return next(driver for driver in _DRIVERS if re.search(driver.pattern, f"{topic} {type_name}", re.IGNORECASE))
 
 
-def find_topic(stream: str) -> str:
-    """The topic of a stream. One with several frames or bodies has a stream for each."""
-    return stream.partition(" ")[0]
-
-
-def find_stream_driver(log: FlightLog, stream: str) -> Driver:
+def find_stream_driver(
+    log: FlightLog, stream: PositionStream | AttitudeStream | LocalPoseStream | ImageStream | SweepStream
+) -> Driver:
     """The row of a stream of a bag."""
-    topic = find_topic(stream)
+    topic = stream.identity.topic
     return find_driver(topic, log.metadata.get("topics", {}).get(topic, ""))
+
+
+def find_subject(kind: str, topic: str, encoding: str = "") -> StreamSubject:
+    """What a topic with a "pose", an "image" or a "sweep" describes."""
+    name = topic.lower()
+    if kind == "image" and not encoding.lower().startswith(("16uc1", "32fc1", "mono16")):
+        name = _DEPTH_CAMERA.sub("", name)
+    return next((subject for pattern, subject in _SUBJECTS[kind] if re.search(pattern, name)), StreamSubject.VEHICLE)

@@ -1,6 +1,6 @@
 """Messages of drivers that a bag may not define: a .db3 file of ROS 2 Humble has no definitions.
 
-Source: the fields of px4_msgs 1.14 to 1.16, geographic_msgs, mocap4r2_msgs, foxglove_msgs and livox_ros_driver2.
+Source: the fields of px4_msgs 1.14 to 1.18, geographic_msgs, mocap4r2_msgs, foxglove_msgs and livox_ros_driver2.
 """
 
 from __future__ import annotations
@@ -15,8 +15,12 @@ _ACCURACY = "float32 eph;float32 epv;float32 terrain_alt;bool terrain_alt_valid;
 _FIX = (
     "float32[2] variances;uint8 fix_type;float32 eph;float32 epv;float32[2] dop;int32 noise;uint16 gain;uint8 jamming;"
     "int32 indicator;uint8 spoofing;float32[5] velocity;bool has_velocity;int32 relative;uint64 time_utc_usec;"
-    "uint8 satellites;float32[4] heading_and_rate;uint8 instance"
+    "uint8 satellites;"
 )
+_HEADING = "float32[4] heading_and_rate;uint8 instance"
+# Since 1.17. Its new state of authentication lies in what was padding.
+_ERRORS = f"uint32 system_error;{_HEADING};uint8[2] corrections"
+_GIMBAL = "uint64 timestamp;uint8[2] target;uint16 device_flags;float32[4] q;float32[3] rates;uint32 failure_flags;"
 _DEGREES = "float64 latitude_deg;float64 longitude_deg;float64 altitude_msl_m;float64 altitude_ellipsoid_m;"
 _HEADER = "std_msgs/Header header;"
 # The versions of a type differ in their length, so only one decodes a message.
@@ -31,8 +35,14 @@ VERSIONS = {
         f"{_PLACE}float32 delta_alt;{_RESETS}{_ACCURACY}",
     ],
     "px4_msgs/msg/SensorGps": [
-        f"{_TIMES}uint32 device_id;{_DEGREES}{_FIX}",
-        f"{_TIMES}uint32 device_id;int32 lat;int32 lon;int32 alt;int32 alt_ellipsoid;{_FIX}",
+        f"{_TIMES}uint32 device_id;{_DEGREES}{_FIX}{_ERRORS};float32[3] antenna",
+        f"{_TIMES}uint32 device_id;{_DEGREES}{_FIX}{_ERRORS}",
+        f"{_TIMES}uint32 device_id;{_DEGREES}{_FIX}{_HEADING}",
+        f"{_TIMES}uint32 device_id;int32 lat;int32 lon;int32 alt;int32 alt_ellipsoid;{_FIX}{_HEADING}",
+    ],
+    "px4_msgs/msg/GimbalDeviceAttitudeStatus": [
+        f"{_GIMBAL}float32[2] delta_yaw;uint8 gimbal_device_id;bool is_received",
+        f"{_GIMBAL}bool is_received",
     ],
     "geographic_msgs/msg/GeoPoseStamped": [_HEADER + "GeoPose pose"],
     "mocap4r2_msgs/msg/RigidBodies": [_HEADER + "uint32 frame_number;RigidBody[] rigidbodies"],

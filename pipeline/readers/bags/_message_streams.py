@@ -6,7 +6,7 @@ import math
 from array import array
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -84,11 +84,20 @@ class MessageStream:
         return np.frombuffer(self.numbers, np.float64).reshape(len(self.times) // 2, -1)
 
 
-# Topic, and coordinate frames where a topic has several.
-StreamKey = tuple[str, str, str]
+class StreamKey(NamedTuple):
+    """What sets the messages of a stream apart from the others of their kind."""
+
+    topic: str
+    frame: str = ""
+    child: str = ""  # the frame whose poses they are
+    instance: str = ""  # the body or the device
+
+
 # By kind: "fix", "attitude", "pose", "edge" and "static" (the transforms of a tree), "image", "sweep", "calibration",
 # "trigger", "variance", "status", "px4".
 MessageStreams = dict[str, dict[StreamKey, MessageStream]]
+# A driver that sets no status leaves it at -2 since ROS 2 Jazzy.
+_STATUS_NO_FIX = -1
 _STATUS_GBAS_FIX = 2
 _INT32_MAX = np.iinfo(np.int32).max
 
@@ -113,14 +122,16 @@ def _add_fix(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None:
     """Latitude, longitude, altitude, horizontal and vertical sigma, height above sea level, type; NaN without a fix."""
     status = getattr(message, "status", None)
     place = float(message.latitude), float(message.longitude)
-    if not (abs(place[0]) <= 90.0 and abs(place[1]) <= 180.0) or (status is not None and int(status.status) < 0):
+    is_possible = abs(place[0]) <= 90.0 and abs(place[1]) <= 180.0 and any(place)
+    if not is_possible or (status is not None and int(status.status) == _STATUS_NO_FIX):
         place = math.nan, math.nan
     known, covariance = int(message.position_covariance_type) != 0, message.position_covariance
     east, north, up = (float(covariance[i]) for i in (0, 4, 8)) if known and len(covariance) == 9 else (0.0, 0.0, 0.0)
     sigmas = [math.sqrt(value) if value > 0.0 else math.nan for value in ((east + north) / 2.0, up)]
     fix_type = infer_fix_type(sigmas[0], has_base=status is not None and int(status.status) == _STATUS_GBAS_FIX)
     values = *place, float(message.altitude), *sigmas, math.nan, fix_type
-    _store(to, "fix", (topic, "", ""), log_ns, message, values, _name_frame(topic, message))
+    # ArduPilot sends all its receivers on one topic.
+    _store(to, "fix", StreamKey(topic, _name_frame(topic, message)), log_ns, message, values)
 
 
 def _add_raw_fix(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None:
@@ -132,20 +143,20 @@ def _add_raw_fix(to: MessageStreams, topic: str, log_ns: int, message: Any) -> N
     height_mm = 0 if message.alt_ellipsoid == message.alt else message.alt_ellipsoid
     lengths_mm = map(int, (height_mm, message.h_acc, message.v_acc, message.alt))
     lengths_m = (value / MM_PER_M if 0 < abs(value) < _INT32_MAX else math.nan for value in lengths_mm)
-    _store(to, "fix", (topic, "", ""), log_ns, message, (*place, *lengths_m, int(message.fix_type)), "")
+    _store(to, "fix", StreamKey(topic), log_ns, message, (*place, *lengths_m, int(message.fix_type)))
 
 
 def _add_imu(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None:
     # A covariance of -1 means that the sensor has no orientation (sensor_msgs/Imu).
     if float(message.orientation_covariance[0]) != -1.0:
         q = message.orientation
-        _store(to, "attitude", (topic, _name_frame(topic, message), ""), log_ns, message, (q.w, q.x, q.y, q.z))
+        _store(to, "attitude", StreamKey(topic, _name_frame(topic, message)), log_ns, message, (q.w, q.x, q.y, q.z))
         _add_variances(to, topic, log_ns, message, (0.0, 0.0, 0.0, *message.orientation_covariance[::4]))
 
 
 def _add_pose(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None:
     pose = getattr(message.pose, "pose", message.pose)
-    key = (
+    key = StreamKey(
         topic,
         _name_frame(topic, message),
         _without_slash(getattr(message, "child_frame_id", find_driver(topic).child)),
@@ -157,12 +168,13 @@ def _add_pose(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None
 def _add_variances(to: MessageStreams, topic: str, log_ns: int, message: Any, variances: Sequence[float]) -> None:
     """The largest of three variances of the position, and of three of the attitude; zeros mean unknown."""
     if len(variances) == 6 and all(map(math.isfinite, variances)) and max(variances) > 0.0:
-        _store(to, "variance", (topic, "", ""), log_ns, message, (max(0.0, *variances[:3]), max(0.0, *variances[3:])))
+        _store(to, "variance", StreamKey(topic), log_ns, message, (max(0.0, *variances[:3]), max(0.0, *variances[3:])))
 
 
 def _add_transform(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None:
     """A single transform, as published by motion capture systems."""
-    key, motion = (topic, _frame_id(message), _without_slash(message.child_frame_id)), message.transform
+    key = StreamKey(topic, _frame_id(message), _without_slash(message.child_frame_id))
+    motion = message.transform
     _store(to, "pose", key, log_ns, message, _pose_values(motion.translation, motion.rotation))
 
 
@@ -176,14 +188,14 @@ def _add_edge(to: MessageStreams, topic: str, log_ns: int, edge: Any) -> None:
     parent = _without_slash(edge.parent_frame_id) if hasattr(edge, "parent_frame_id") else _frame_id(edge)
     motion = getattr(edge, "transform", edge)
     kind = "static" if topic.endswith("tf_static") else "edge"
-    key = topic, parent, _without_slash(edge.child_frame_id)
+    key = StreamKey(topic, parent, _without_slash(edge.child_frame_id))
     _store(to, kind, key, log_ns, edge, _pose_values(motion.translation, motion.rotation))
 
 
 def _add_image(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None:
     size = int(getattr(message, "width", 0)), int(getattr(message, "height", 0))
     facts = _frame_id(message), str(_first_field(message, "encoding", "format")), *size
-    _store(to, "image", (topic, "", ""), log_ns, message, facts=facts)
+    _store(to, "image", StreamKey(topic), log_ns, message, facts=facts)
 
 
 def _add_sweep(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None:
@@ -194,12 +206,12 @@ def _add_sweep(to: MessageStreams, topic: str, log_ns: int, message: Any) -> Non
         size = len(message.data) * 3 // 4 if isinstance(message.data, str) else len(message.data)
         points = size // max(int(message.point_stride), 1)
     facts = _frame_id(message), tuple(str(item.name) for item in message.fields)
-    _store(to, "sweep", (topic, "", ""), log_ns, message, (points,), facts)
+    _store(to, "sweep", StreamKey(topic), log_ns, message, (points,), facts)
 
 
 def _add_calibration(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None:
     found = parse_camera_info(topic, _frame_id(message), message)
-    key = topic, "", ""
+    key = StreamKey(topic)
     known = to["calibration"].get(key)
     changed = known is not None and found != known.facts
     _store(to, "calibration", key, log_ns, message, (float(changed),), found)
@@ -209,28 +221,28 @@ def _add_trigger(to: MessageStreams, topic: str, log_ns: int, message: Any) -> N
     """Time references of a camera trigger; others only synchronise clocks."""
     names = f"{topic} {message.source}".lower()
     if "trigger" in names or "camera" in names:
-        _store(to, "trigger", (topic, "", ""), log_ns, message)
+        _store(to, "trigger", StreamKey(topic), log_ns, message)
 
 
 def _add_quaternion(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None:
     q = message.quaternion
-    _store(to, "attitude", (topic, _name_frame(topic, message), ""), log_ns, message, (q.w, q.x, q.y, q.z))
+    _store(to, "attitude", StreamKey(topic, _name_frame(topic, message)), log_ns, message, (q.w, q.x, q.y, q.z))
 
 
 def _add_status(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None:
-    _store(to, "status", (topic, "", ""), log_ns, message, (message.data,))
+    _store(to, "status", StreamKey(topic), log_ns, message, (message.data,))
 
 
 def _add_geopose(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None:
     at, q = message.pose.position, message.pose.orientation
     place = (at.latitude, at.longitude) if 0.0 < abs(at.latitude) <= 90.0 else (math.nan, math.nan)
-    _store(to, "fix", (topic, "", ""), log_ns, message, (*place, at.altitude, *[math.nan] * 3, FIX_3D), BODY_FRAME)
-    _store(to, "attitude", (topic, BODY_FRAME, ""), log_ns, message, (q.w, q.x, q.y, q.z))
+    _store(to, "fix", StreamKey(topic, BODY_FRAME), log_ns, message, (*place, at.altitude, *[math.nan] * 3, FIX_3D))
+    _store(to, "attitude", StreamKey(topic, BODY_FRAME), log_ns, message, (q.w, q.x, q.y, q.z))
 
 
 def _add_bodies(to: MessageStreams, topic: str, log_ns: int, message: Any) -> None:
     for body in message.rigidbodies:
-        key = f"{topic} {body.rigid_body_name}", _frame_id(message), ""
+        key = StreamKey(topic, _frame_id(message), instance=body.rigid_body_name)
         _store(to, "pose", key, log_ns, message, _pose_values(body.pose.position, body.pose.orientation))
 
 
@@ -239,7 +251,9 @@ def _add_px4(uorb: str, to: MessageStreams, topic: str, log_ns: int, message: An
     row = {name: value for name, value in vars(message).items() if isinstance(value, int | float) and name.islower()}
     for name in ("q", "position"):
         row |= {f"{name}[{k}]": float(value) for k, value in enumerate(getattr(message, name, ()))}
-    _store(to, "px4", (topic, uorb, ""), log_ns, message, row.values(), row)
+    # The selected receiver may change, and still is one stream.
+    device = row.get("device_id" if "sensor_gps" in topic else "gimbal_device_id", "")
+    _store(to, "px4", StreamKey(topic, instance=str(device)), log_ns, message, row.values(), (uorb, row))
 
 
 IMAGE_TYPES = (

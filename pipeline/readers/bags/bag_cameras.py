@@ -101,7 +101,7 @@ def calibrate_images(
             other, stated = lenses[not rectified]
             if isinstance(other, Camera) and info.raw != info.rectified:
                 others[frame] = LoggedCamera(f"{info.topic} ({'K and D' if rectified else 'P'})", frame, other, stated)
-        named[stream.stream] = replace(stream, frame=frames[view])
+        named[stream.stream] = replace(stream, frame=frames[view], identity=replace(stream.identity, frame=parent))
     used = {topic for topic, _, _ in frames}
     cameras += [(info.topic, info.frame, info.raw, info.stated_raw) for info in infos if info.topic not in used]
     losses += dict.fromkeys(f"{topic}: {camera}" for topic, _, camera, _ in cameras if isinstance(camera, str))

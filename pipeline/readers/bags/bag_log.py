@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
@@ -14,8 +13,9 @@ import numpy as np
 
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.readers._stream_identity import StreamClock, StreamIdentity, StreamSubject
 from pipeline.readers.bags._decoders import DECODERS, MALFORMED_MESSAGE_ERRORS, Decoder, UndecodableError, make_decoder
-from pipeline.readers.bags._drivers import find_driver, find_topic
+from pipeline.readers.bags._drivers import find_driver, find_subject
 from pipeline.readers.bags._message_streams import Handler, MessageStream, MessageStreams, StreamKey, find_handler
 from pipeline.readers.bags.bag_cameras import CameraInfo, calibrate_images
 from pipeline.readers.bags.frame_tree import BODY_FRAME, transform_between
@@ -126,23 +126,25 @@ class _FlightLogBuilder:
 
     def __init__(self, streams: MessageStreams, losses: list[str]) -> None:
         self._streams, self._losses = streams, losses
-        timed = (named for kind, named in streams.items() if kind not in {"static", "variance", "px4"})
+        timed = (named for kind, named in streams.items() if kind not in {"static", "variance", "px4", "sweep"})
         times = [stream.times_ns for named in timed for stream in named.values()]
-        # PX4 may count from its own start.
-        self._epoch = _detect_epoch(times or [stream.times_ns for stream in streams["px4"].values()])
+        # PX4 and a LiDAR may count from their own start.
+        others = [stream.times_ns for kind in ("px4", "sweep") for stream in streams[kind].values()]
+        self._epoch = _detect_epoch(times or others)
         self._reference = _find_reference(streams, self._epoch)
 
     def build(self, location: str, bag: Bag) -> FlightLog:
         """The flight log."""
         problem = "" if self._epoch == "utc" else "time stamps are not UTC: simulated time, or the clock was not set"
-        positions = [self._positions(topic, stream) for (topic, _, _), stream in self._streams["fix"].items()]
+        positions = [self._positions(key, stream) for key, stream in self._streams["fix"].items()]
         transforms = self._transforms()
-        poses = _name_bodies([self._poses(key, one, key[0]) for key, one in self._streams["pose"].items()], transforms)
-        poses += [self._poses(key, found, "{} {}>{}".format(*key)) for key, found in self._streams["edge"].items()]
+        poses = [self._poses("pose", key, _find_body(key, transforms)) for key in self._streams["pose"]]
+        poses += [self._poses("edge", key, key.child) for key in self._streams["edge"]]
         of_px4 = self._read_px4()
         positions, poses = positions + of_px4[0], poses + of_px4[2]
         attitudes = _without_empty([*self._attitudes(transforms), *of_px4[1]])
-        placed = {frame for kind in ("pose", "edge", "static") for key in self._streams[kind] for frame in key[1:]}
+        keys = (key for kind in ("pose", "edge", "static") for key in self._streams[kind])
+        placed = {frame for key in keys for frame in (key.frame, key.child)}
         images, cameras, views = calibrate_images(
             _without_empty(self._images()), self._calibrations(), placed - {""}, self._losses
         )
@@ -150,7 +152,7 @@ class _FlightLogBuilder:
         metadata = {"duration_s": (last_ns - first_ns) / NS_PER_S, "topics": dict(sorted(bag.topic_types.items()))}
         facts = {
             "attitude_frames": {stream.stream: stream.child for stream in attitudes},
-            "stated_sigmas": {key[0]: _median_sigmas(stream) for key, stream in self._streams["variance"].items()},
+            "stated_sigmas": {key.topic: _median_sigmas(stream) for key, stream in self._streams["variance"].items()},
             # By the definition of the message. Some drivers write heights above sea level, so the user may overrule it.
             "height_datum": ELLIPSOIDAL if positions else "",
         }
@@ -171,6 +173,15 @@ class _FlightLogBuilder:
             losses=tuple(self._losses),
             metadata=metadata,
         )
+
+    def _identify(self, kind: str, key: StreamKey, subject: StreamSubject = StreamSubject.VEHICLE) -> StreamIdentity:
+        stream = self._streams[kind][key]
+        stamps, _ = stream.times_ns
+        is_stamped = (stamps > 0) & matches_epoch(stamps, self._epoch)
+        clock = StreamClock.STAMPS if is_stamped.mean() > 0.5 else StreamClock.ARRIVAL
+        is_alone = kind != "edge" and sum(other.topic == key.topic for other in self._streams[kind]) == 1
+        instance = "" if is_alone else key.instance or key.child or key.frame
+        return StreamIdentity(key.topic, key.frame, instance, subject, clock)
 
     def _order(self, name: str, stream: MessageStream, good: Bools | None = None) -> tuple[Nanoseconds, Ints, str]:
         """Sorts the good messages by header stamp, or by log time where the stamp is missing or from another clock.
@@ -228,21 +239,23 @@ class _FlightLogBuilder:
             self._losses.append(f"{name}: {note}")
         return time_ns, index
 
-    def _positions(self, topic: str, stream: MessageStream) -> PositionStream:
+    def _positions(self, key: StreamKey, stream: MessageStream) -> PositionStream:
+        identity = self._identify("fix", key)
         fixed = np.isfinite(stream.values[:, 0])
-        warn_left_out(self._losses, ~fixed & after_first(fixed), len(fixed), topic, "have no fix")
-        time_ns, index = self._sort(topic, stream, fixed)
+        warn_left_out(self._losses, ~fixed & after_first(fixed), len(fixed), identity.name, "have no fix")
+        time_ns, index = self._sort(identity.name, stream, fixed)
         latitude, longitude, altitude, level, up, amsl_m, fix_types = stream.values[index].T.copy()
-        driver = find_driver(topic)
+        driver = find_driver(key.topic)
         if driver.height_datum != ELLIPSOIDAL:
             altitude, amsl_m = amsl_m, altitude
-        if status := self._streams["status"].get((f"{topic.rpartition('/')[0]}/{driver.status_topic}", "", "")):
+        if status := self._streams["status"].get(StreamKey(f"{key.topic.rpartition('/')[0]}/{driver.status_topic}")):
             codes = status.values[nearest_index(status.times_ns[1], stream.times_ns[1][index]), 0]
             is_float = np.isin(codes, _DJI_FLOAT)
             fix_types = np.select([codes == _DJI_FIXED, is_float], [FIX_FIXED, FIX_FLOAT], FIX_3D)
             level[is_float] = up[is_float] = 0.0
         fixes = PositionStream(
-            stream=topic,
+            stream=identity.name,
+            identity=identity,
             time_ns=time_ns,
             latitude_deg=latitude,
             longitude_deg=longitude,
@@ -251,7 +264,7 @@ class _FlightLogBuilder:
             sigma_horizontal_m=level,
             sigma_vertical_m=up,
             segment=segment_numbers(np.cumsum(~fixed)[index]),
-            frame=stream.facts,
+            frame=key.frame,
             # Most drivers stamp a fix, and an image, when it arrives.
             delay_sigma_s=DELAY_SIGMA_S,
         )
@@ -259,14 +272,17 @@ class _FlightLogBuilder:
 
     def _read_px4(self) -> tuple[list[PositionStream], list[AttitudeStream], list[LocalPoseStream]]:
         tables, poses = {}, []
-        for (topic, uorb, _), stream in self._streams["px4"].items():
-            time_ns, index = self._sort(topic, stream)
-            by_name = zip(stream.facts.items(), stream.values[index].T, strict=True)
-            table = MessageTable(uorb, time_ns, {name: values.astype(type(one)) for (name, one), values in by_name})
-            if "pose_frame" in table.columns:
-                poses.append(_convert_odometry(topic, table))
+        for key, stream in self._streams["px4"].items():
+            uorb, first_row = stream.facts
+            identity = self._identify("px4", key)
+            time_ns, index = self._sort(identity.name, stream)
+            by_name = zip(first_row.items(), stream.values[index].T, strict=True)
+            columns = {name: values.astype(type(first)) for (name, first), values in by_name}
+            table = MessageTable(uorb, time_ns, columns, identity)
+            if "pose_frame" in columns:
+                poses.append(_convert_odometry(identity.name, table))
             elif len(table):
-                tables[topic] = table
+                tables[identity.name] = table
         positions, attitudes = read_streamed_topics(tables, self._losses)
         return positions, [replace(one, child=BODY_FRAME) for one in attitudes], poses
 
@@ -281,21 +297,27 @@ class _FlightLogBuilder:
     def _attitudes(self, transforms: tuple[FixedTransform, ...]) -> list[AttitudeStream]:
         """Attitudes of the body; of the sensor when the bag does not contain its mounting."""
         out = []
-        for (topic, frame, _), stream in self._streams["attitude"].items():
+        for key, stream in self._streams["attitude"].items():
             # Drivers without a filter leave the orientation unset.
             if not stream.values.any():
                 continue
-            time_ns, _, enu_from_sensor = self._valid_poses(topic, stream, 0)
-            mount = transform_between(transforms, frame, BODY_FRAME)
+            identity = self._identify("attitude", key)
+            time_ns, _, enu_from_sensor = self._valid_poses(identity.name, stream, 0)
+            mount = transform_between(transforms, key.frame, BODY_FRAME)
             enu = enu_from_sensor if mount is None else _multiply_quaternions(enu_from_sensor, mount[1])
             ned = _multiply_quaternions(_multiply_quaternions(_NED_FROM_ENU, enu), _FLU_FROM_FRD)
-            child = frame if mount is None else BODY_FRAME
-            out.append(AttitudeStream(topic, time_ns, ned, "vehicle", "ned", child=child))
+            child = key.frame if mount is None else BODY_FRAME
+            out.append(AttitudeStream(identity.name, time_ns, ned, "vehicle", "ned", child=child, identity=identity))
         return out
 
-    def _poses(self, key: StreamKey, stream: MessageStream, name: str) -> LocalPoseStream:
-        time_ns, values, q_wxyz = self._valid_poses(name, stream, 3)
-        return LocalPoseStream(name, time_ns, values[:, :3].copy(), q_wxyz, key[1], key[2], "body", "flu")
+    def _poses(self, kind: str, key: StreamKey, child: str) -> LocalPoseStream:
+        subject = StreamSubject.TRANSFORM if kind == "edge" else find_subject(kind, key.topic)
+        identity = self._identify(kind, key, subject)
+        time_ns, values, q_wxyz = self._valid_poses(identity.name, self._streams[kind][key], 3)
+        position_m = values[:, :3].copy()
+        return LocalPoseStream(
+            identity.name, time_ns, position_m, q_wxyz, key.frame, child, "body", "flu", identity=identity
+        )
 
     def _transforms(self) -> tuple[FixedTransform, ...]:
         """Static transforms, and others that never change: ROS 1 and Foxglove publish fixed ones repeatedly."""
@@ -303,35 +325,41 @@ class _FlightLogBuilder:
         still = {key: found for key, found in self._streams["edge"].items() if np.all(found.values == found.values[0])}
         out = []
         # Static transforms first; they also replace others with the same name.
-        for (topic, parent, child), stream in (static | still | static).items():
+        for (topic, parent, child, _), stream in (static | still | static).items():
             values = stream.values[-1]
             if np.all(np.isfinite(values)) and is_unit_quaternion(values[3:]):
                 out.append(FixedTransform(parent, child, values[:3], normalize_quaternions(values[3:]), topic))
             else:
                 self._losses.append(f"{topic} {parent}>{child}: skipped, invalid rotation")
-        for (topic, parent, child), stream in static.items():
+        for (topic, parent, child, _), stream in static.items():
             if changes := np.count_nonzero(np.any(np.diff(stream.values, axis=0) != 0.0, axis=1)):
                 self._losses.append(f"{topic} {parent}>{child}: changes {changes} times, the last one is used")
         return tuple(out)
 
     def _images(self) -> list[ImageStream]:
         out = []
-        for (topic, _, _), stream in self._streams["image"].items():
-            time_ns, index, note = self._order(topic, stream)
+        for key, stream in self._streams["image"].items():
             frame, encoding, width, height = stream.facts
-            out.append(ImageStream(topic, time_ns, frame, encoding, width, height, note, stream.times_ns[1][index]))
+            identity = replace(self._identify("image", key, find_subject("image", key.topic, encoding)), frame=frame)
+            time_ns, index, note = self._order(key.topic, stream)
+            log_ns = stream.times_ns[1][index]
+            out.append(ImageStream(key.topic, time_ns, frame, encoding, width, height, note, log_ns, identity))
         return out
 
     def _sweeps(self) -> list[SweepStream]:
         out = []
-        for (topic, _, _), stream in self._streams["sweep"].items():
+        for key, stream in self._streams["sweep"].items():
             frame, fields = stream.facts
-            time_ns, index = self._sort(topic, stream)
-            out.append(SweepStream(topic, time_ns, frame, fields, int(stream.values.sum()), stream.times_ns[1][index]))
+            is_of_camera = {"rgb", "rgba"} & {*fields} or "optical" in frame
+            subject = StreamSubject.DEPTH if is_of_camera else find_subject("sweep", key.topic)
+            identity = replace(self._identify("sweep", key, subject), frame=frame)
+            time_ns, index = self._sort(key.topic, stream)
+            log_ns = stream.times_ns[1][index]
+            out.append(SweepStream(key.topic, time_ns, frame, fields, int(stream.values.sum()), log_ns, identity))
         return out
 
     def _calibrations(self) -> list[CameraInfo]:
-        for (topic, _, _), stream in self._streams["calibration"].items():
+        for (topic, *_), stream in self._streams["calibration"].items():
             if changes := int(stream.values.sum()):
                 self._losses.append(f"{topic}: {changes} messages differ from the first calibration, which is used")
         return [stream.facts for stream in self._streams["calibration"].values()]
@@ -341,10 +369,10 @@ class _FlightLogBuilder:
         # only a calibration.
         found = [
             (topic, stream, FEEDBACK_SIGMA_S, True)
-            for (topic, _, _), stream in self._streams["calibration"].items()
+            for (topic, *_), stream in self._streams["calibration"].items()
             if len(stream.values) > 1 and not self._has_images(topic, stream.facts.frame)
         ]
-        found += [(key[0], stream, _TRIGGER_LINE_SIGMA_S, False) for key, stream in self._streams["trigger"].items()]
+        found += [(key.topic, stream, _TRIGGER_LINE_SIGMA_S, False) for key, stream in self._streams["trigger"].items()]
         out = []
         for topic, stream, sigma_s, feedback in found:
             time_ns, _ = self._sort(topic, stream)
@@ -356,7 +384,7 @@ class _FlightLogBuilder:
         namespace = topic.rpartition("/")[0]
         return any(
             stream.facts[0] == frame if stream.facts[0] and frame else name.startswith(f"{namespace}/")
-            for (name, _, _), stream in self._streams["image"].items()
+            for (name, *_), stream in self._streams["image"].items()
         )
 
 
@@ -372,19 +400,24 @@ def _convert_odometry(topic: str, table: MessageTable) -> LocalPoseStream:
     position_m = np.column_stack([east, north, -down])[good]
     segment = segment_numbers(table.column("reset_counter")[good])
     return LocalPoseStream(
-        topic, table.time_ns[good], position_m, turned, parent, BODY_FRAME, "body", "flu", (), segment
+        topic,
+        table.time_ns[good],
+        position_m,
+        turned,
+        parent,
+        BODY_FRAME,
+        "body",
+        "flu",
+        (),
+        segment,
+        identity=table.identity,
     )
 
 
-def _name_bodies(poses: Sequence[LocalPoseStream], transforms: Sequence[FixedTransform]) -> list[LocalPoseStream]:
-    """A topic such as /vrpn/drone/pose names its body, if that is a frame. A topic with one body is its stream."""
-    frames, named = {one.parent for one in transforms}, []
-    topics = [find_topic(one.stream) for one in poses]
-    for one, topic in zip(poses, topics, strict=True):
-        bodies = [part for part in re.split("[/ ]", one.stream) if part in frames - {one.parent}]
-        stream = topic if topics.count(topic) == 1 else one.stream
-        named.append(replace(one, stream=stream, child=one.child or next(iter(bodies), "")))
-    return named
+def _find_body(key: StreamKey, transforms: Sequence[FixedTransform]) -> str:
+    """The frame that some poses move. A topic such as /vrpn/drone/pose names it, if a transform starts there."""
+    frames = {transform.parent for transform in transforms} - {key.frame}
+    return key.child or next((name for name in (*key.topic.split("/"), key.instance) if name in frames), "")
 
 
 def _median_sigmas(variances: MessageStream) -> dict[str, float]:
@@ -408,7 +441,7 @@ def _find_reference(streams: MessageStreams, epoch: Literal["utc", "boot"]) -> t
     """The sensor whose stamps are nearest to its log times: topic, stamp minus log time, first and last stamp."""
     found = []
     for kind in ("fix", "attitude", "pose", "edge", "image", "sweep"):
-        for (topic, _, _), stream in streams[kind].items():
+        for (topic, *_), stream in streams[kind].items():
             stamps, log = stream.times_ns
             if (stamped := (stamps > 0) & matches_epoch(stamps, epoch)).sum() >= _FEWEST_ODD:
                 ahead_ns = (stamps - log)[stamped]

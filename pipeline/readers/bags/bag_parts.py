@@ -96,7 +96,7 @@ def _spans_s(log: FlightLog) -> dict[str, tuple[float, float]]:
         for kind in ("images", "positions", "attitudes", "exposures", "sweeps")
     }
     # Every recorder may add the tree of transforms.
-    times["poses"] = [poses.time_ns[[0, -1]] / NS_PER_S for poses in log.poses if not poses.stream.startswith("/tf ")]
+    times["poses"] = [poses.time_ns[[0, -1]] / NS_PER_S for poses in log.poses if not poses.identity.is_transform]
     if not any(times.values()):
         times["poses"] = [poses.time_ns[[0, -1]] / NS_PER_S for poses in log.poses]
     return {kind: (float(np.min(ends)), float(np.max(ends))) for kind, ends in times.items() if ends}

@@ -25,7 +25,7 @@ from pipeline.readers.bags._message_streams import IMAGE_TYPES, SWEEP_TYPES, hea
 from pipeline.readers.bags._video_packets import PacketDecoder, find_codec
 from pipeline.readers.bags.bag_log import matches_epoch
 from pipeline.readers.flight_log import NS_PER_S, Sweep
-from pipeline.readers.photos.image_decoding import encode_png, image_format
+from pipeline.readers.photos.image_decoding import encode_png, encode_video_frame, image_format
 
 if TYPE_CHECKING:
     from pipeline.readers.bags.bag_files import BagTopic
@@ -85,6 +85,8 @@ def encode_image_message(message: Any) -> tuple[bytes, str]:
 
     Source: sensor_msgs/image_encodings; Foxglove schemas RawImage, CompressedImage; REP 118 for depth formats.
     """
+    if isinstance(message, _VideoFrame):
+        return encode_video_frame(decode_pixels(message))
     if hasattr(message, "encoding"):
         return encode_png(decode_pixels(message)), ".png"
     data = message_bytes(message.data)
@@ -212,7 +214,8 @@ def read_images(
 ) -> Iterator[tuple[int, bytes, str]]:
     """Yields the images of a topic at the given times, in the order of the bag: time, file content and suffix.
 
-    JPEG and PNG are copied unchanged; raw images become PNG. Damaged images are skipped. `more` is as in `open_bag`.
+    JPEG and PNG are copied unchanged; raw images become PNG, and video frames JPEG. Damaged images are skipped.
+    `more` is as in `open_bag`.
     """
     for _, time_ns, message in read_image_messages(location, {stream: times_ns}, more):
         with skip_damaged_image(f"{location} {stream}"):
@@ -274,8 +277,12 @@ def read_image_messages(
         yield from decode(topic, None, 0)
 
 
-def _as_raw(bgr: AnyArray) -> SimpleNamespace:
-    return SimpleNamespace(encoding="bgr8", height=bgr.shape[0], width=bgr.shape[1], step=0, data=bgr.tobytes())
+class _VideoFrame(SimpleNamespace):
+    """A raw image whose pixels come from a lossy video."""
+
+
+def _as_raw(bgr: AnyArray) -> _VideoFrame:
+    return _VideoFrame(encoding="bgr8", height=bgr.shape[0], width=bgr.shape[1], step=0, data=bgr.tobytes())
 
 
 def read_sweeps(
@@ -304,7 +311,8 @@ def read_sweeps(
             points, delay_s = decode_points(message, stamp)
         except MALFORMED_MESSAGE_ERRORS:
             continue
-        yield Sweep(stamp if stamped else log_ns, points, delay_s)
+        # A sweep is recorded after its last return.
+        yield Sweep(stamp if stamped else log_ns - round(NS_PER_S * delay_s.max(initial=0.0)), points, delay_s)
 
 
 def _decoded_messages(

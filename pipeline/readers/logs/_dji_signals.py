@@ -6,6 +6,7 @@ The figures are those of five flown logs; see docs/inputs/photos_and_log.md.
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import compress
 from typing import Any
 
 import numpy as np
@@ -16,24 +17,20 @@ from pipeline.readers.flight_log import NS_PER_S, MessageTable, Nanoseconds
 FLAG_SIGMA_S = 0.3
 """The camera reports its state once a second."""
 # A flag may rise again for the same photo: this soon after the last rise, and after the first one.
-_ECHO_S, _GROUP_S = 1.25, 1.85
-# The photos of a timer keep their interval within this time.
-_STEADY_S = 0.25
+_ECHO_S = 1.25
+_GROUP_S = 2.0
 # The gimbal follows the aircraft within this angle, most of the time.
 _FOLLOWS_DEG = 3.0
 _TURN_DEG = 45.0
 
 
 def drop_echoes(rise_ns: Nanoseconds) -> Nanoseconds:
-    """The first rise of each group. Those of a fast timer all stay."""
-    gaps_s = np.diff(rise_ns) / NS_PER_S
-    if len(gaps_s) > 2 and np.ptp(np.quantile(gaps_s, (0.2, 0.8))) < _STEADY_S:
+    """The first rise of each group, if most rises come in groups. Those of a fast timer form longer rows, and stay."""
+    rows = np.split(rise_ns, 1 + np.flatnonzero(np.diff(rise_ns) > _ECHO_S * NS_PER_S))
+    is_group = [len(row) > 1 and np.ptp(row) <= _GROUP_S * NS_PER_S for row in rows]
+    if 3 * sum(map(len, compress(rows, is_group))) <= 2 * len(rise_ns):
         return rise_ns
-    kept = rise_ns[:1].tolist()
-    for time_ns, gap_s in zip(rise_ns[1:].tolist(), gaps_s, strict=True):
-        if gap_s > _ECHO_S or time_ns - kept[-1] > _GROUP_S * NS_PER_S:
-            kept.append(time_ns)
-    return np.array(kept, np.int64)
+    return np.concatenate([row[:1] if has_echoes else row for row, has_echoes in zip(rows, is_group, strict=True)])
 
 
 def find_recordings(table: MessageTable) -> tuple[tuple[int, int], ...]:
@@ -46,14 +43,18 @@ def find_recordings(table: MessageTable) -> tuple[tuple[int, int], ...]:
 
 
 def align_gimbal(table: MessageTable, facts: dict[str, Any]) -> MessageTable:
-    """Turns the gimbal's heading to the compass, if they differ by a constant: its zero is often not north."""
+    """Turns the gimbal's heading to the compass, if they differ by a constant: its zero is often not north.
+
+    A right angle is more likely a camera that looks aside. The log cannot tell; the photos check either reading.
+    """
     gimbal_deg, compass_deg = table.column("gimbal_yaw"), table.column("vehicle_yaw")
     known = np.isfinite(gimbal_deg + compass_deg)
     # Without a turn, nothing shows that the gimbal follows.
     if not known.any() or np.ptp(np.unwrap(compass_deg[known], period=360.0)) < _TURN_DEG:
         return table
     offset_deg, scatter_deg = _find_constant((gimbal_deg - compass_deg)[known])
-    if scatter_deg < _FOLLOWS_DEG < abs(offset_deg):
+    looks_aside = abs(abs(offset_deg) - 90.0) < _FOLLOWS_DEG
+    if scatter_deg < _FOLLOWS_DEG < abs(offset_deg) and not looks_aside:
         facts["gimbal_heading_note"] = f"it is {offset_deg:+.1f} deg off the compass throughout, and is turned back"
         gimbal_deg = gimbal_deg - offset_deg
     return replace(table, columns={**table.columns, "gimbal_yaw": gimbal_deg})

@@ -17,6 +17,7 @@ import numpy as np
 from pipeline.engine.errors import InputError
 from pipeline.geodesy.enu import M_PER_DEG
 from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.readers._stream_identity import StreamIdentity
 from pipeline.readers.files import open_source, read_source
 from pipeline.readers.flight_log import (
     FEEDBACK_SIGMA_S,
@@ -371,12 +372,12 @@ def split_by_instance(found: DataFlashMessages, name: str, needed: Sequence[str]
     good &= np.isin(instance, np.arange(256.0))
     warn_left_out(found.losses, ~good, len(good), name, "hold invalid values")
     numbers = np.unique(instance[good]).astype(np.int64).tolist()
-    return [
-        MessageTable(f"{name}[{number}]" if len(numbers) > 1 else name, time_ns, columns)
-        .select(good & (instance == number))
-        .sort(found.losses)
-        for number in numbers
-    ]
+    tables = []
+    for number in numbers:
+        label = f"{name}[{number}]" if len(numbers) > 1 else name
+        table = MessageTable(label, time_ns, columns, StreamIdentity(name, instance=str(number)))
+        tables.append(table.select(good & (instance == number)).sort(found.losses))
+    return tables
 
 
 # GPA messages have the same time as their GPS message.
@@ -565,7 +566,7 @@ def _segments(stream: MessageTable) -> Ints:
 
 def _make_attitudes(stream: MessageTable, yaw: str, of: Literal["vehicle", "gimbal"], frame: Frame) -> AttitudeStream:
     q_wxyz = quaternions_from_euler(*(np.radians(stream.columns[name]) for name in (yaw, "Pitch", "Roll")))
-    return AttitudeStream(stream.stream, stream.time_ns, q_wxyz, of, frame)
+    return AttitudeStream(stream.stream, stream.time_ns, q_wxyz, of, frame, identity=stream.identity)
 
 
 def _gimbal_attitudes(stream: MessageTable, shot_ns: Sequence[Nanoseconds]) -> list[AttitudeStream]:

@@ -186,7 +186,10 @@ def _read_flight(location: str, dialect: _Dialect, values: dict[str, AnyArray], 
     aimed = np.abs([table.column("gimbal_yaw"), table.column("gimbal_pitch")]) <= MAX_ANGLE_DEG
     if aimed.any():
         warn_left_out(losses, ~(aimed[0] & aimed[1]), len(table), attitude_streams[1], "lack the heading or the pitch")
-    photos = tuple(map(_as_reported, read_photos(table)))
+    flags = read_photos(table)
+    photos = tuple(map(_as_reported, flags))
+    if echoes := sum(len(stream.time_ns) for stream in flags) - sum(len(stream.time_ns) for stream in photos):
+        losses.append(f"the photo flag rises again within two seconds {echoes} times, which counts as no further photo")
     table = align_gimbal(table, facts)
     return FlightLog(
         location=location,

@@ -11,6 +11,7 @@ import numpy as np
 
 from pipeline.engine.errors import InputError
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Singles
+from pipeline.readers._stream_identity import StreamIdentity
 from pipeline.readers.files import local_copy
 from pipeline.readers.flight_log import (
     E7_PER_DEG,
@@ -259,13 +260,21 @@ def _read_attitudes(vehicle: Vehicle, losses: list[str], metadata: dict[str, Any
     elif angles is not None:
         q = quaternions_from_euler(angles["yaw"], angles["pitch"], angles["roll"])
         out += _make_attitudes("ATTITUDE", boot_ns(angles), q, "vehicle", "ned")
+    return [*out, *_read_gimbals(vehicle, losses, metadata)]
+
+
+def _read_gimbals(vehicle: Vehicle, losses: list[str], metadata: dict[str, Any]) -> list[AttitudeStream]:
+    out: list[AttitudeStream] = []
+    messages = {}
     for label, own, rows in vehicle.pop_component_messages("GIMBAL_DEVICE_ATTITUDE_STATUS", "gimbal_device_id"):
+        messages[label] = "GIMBAL_DEVICE_ATTITUDE_STATUS"
         time_ns = boot_ns(rows) + _clock_shift_ns(vehicle, label, rows, metadata, own=own)
         ned, heading = yaw_frames(rows["flags"])
         warn_left_out(losses, ~ned & ~heading, len(rows), label, "name two reference frames")
         out += _make_attitudes(label, time_ns, rows["q"], "gimbal", "ned", ned)
         out += _make_attitudes(label, time_ns, rows["q"], "gimbal", "heading", heading)
     for label, own, rows in vehicle.pop_component_messages("MOUNT_ORIENTATION"):
+        messages[label] = "MOUNT_ORIENTATION"
         time_ns = boot_ns(rows) + _clock_shift_ns(vehicle, label, rows, metadata, own=own)
         absolute = rows["yaw_absolute"].astype(np.float64)
         # Senders without an absolute yaw always send 0.
@@ -275,12 +284,14 @@ def _read_attitudes(vehicle: Vehicle, losses: list[str], metadata: dict[str, Any
         out += _make_attitudes(label, time_ns, q, "gimbal", "ned", known)
         out += _make_attitudes(label, time_ns, q, "gimbal", "heading", ~known)
     for label, _, rows in vehicle.pop_component_messages("MOUNT_STATUS"):
+        messages[label] = "MOUNT_STATUS"
         # The message does not name its reference frame.
         time_ns = vehicle.clock.estimate_boot_time(rows)
         pitch, roll, yaw = (np.radians(rows[f"pointing_{axis}"] / 100.0) for axis in "abc")
         out += _make_attitudes(label, time_ns, quaternions_from_euler(yaw, pitch, roll), "gimbal", "heading")
         metadata.setdefault("gimbal_frames", {})[label] = "heading: assumed"
-    return out
+    identities = {label: StreamIdentity(message, instance=label) for label, message in messages.items()}
+    return [replace(gimbal, identity=identities[gimbal.stream]) for gimbal in out]
 
 
 def _make_attitudes(

@@ -18,6 +18,7 @@ import numpy as np
 from pipeline.engine.errors import InputError
 from pipeline.engine.limits import ULOG_FIELDS, check_limit
 from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.readers._stream_identity import StreamIdentity, StreamSubject
 from pipeline.readers.files import local_copy
 from pipeline.readers.flight_log import (
     CUT,
@@ -136,17 +137,17 @@ def read_streamed_topics(
     fused, receivers, attitudes = [], [], []
     for name, table in tables.items():
         if table.stream in _RECEIVERS:
-            fixes = _read_receivers([table], None, Autopilot(), losses)
-            receivers += [replace(one, stream=name, receiver=Receiver()) for one in fixes]
+            fixes = _read_receivers([replace(table, identity=StreamIdentity())], None, Autopilot(), losses)
+            receivers += [replace(one, stream=name, identity=table.identity, receiver=Receiver()) for one in fixes]
         elif table.stream == _FUSED and (found := _positions(table, None, losses)):
-            fused.append(replace(found, stream=name, delay_sigma_s=DELAY_SIGMA_S))
+            fused.append(replace(found, stream=name, identity=table.identity, delay_sigma_s=DELAY_SIGMA_S))
         attitudes += [replace(one, stream=name) for one in _attitudes([table], losses)]
     return [*(complete_positions(one, receivers) for one in fused), *receivers], attitudes
 
 
 def _select(tables: Iterable[MessageTable], *names: str) -> list[MessageTable]:
     """All instances of these topics."""
-    return [table for name in names for table in tables if table.stream.partition("[")[0] == name]
+    return [table for name in names for table in tables if name in (table.stream, table.identity.topic)]
 
 
 def _read_receivers(
@@ -182,7 +183,7 @@ def _find_slot(table: MessageTable, tables: Sequence[MessageTable], autopilot: A
             return slot
     of_device = (one for one in tables if one.stream not in _SELECTED and np.median(one.column("device_id")) == device)
     own = next(of_device, table) if table.stream in _SELECTED else table
-    return int(own.stream.partition("[")[2].rstrip("]") or 0)
+    return int(own.identity.instance or 0)
 
 
 def _positions(
@@ -275,7 +276,9 @@ def _make_attitudes(
     index = np.flatnonzero(here & good)
     if len(index):
         q_wxyz = normalize_quaternions(q[index])
-        yield AttitudeStream(table.stream, table.time_ns[index], q_wxyz, of, frame, segment_numbers(breaks[index]))
+        segment = segment_numbers(breaks[index])
+        identity = replace(table.identity, subject=StreamSubject[of.upper()])
+        yield AttitudeStream(table.stream, table.time_ns[index], q_wxyz, of, frame, segment, identity=identity)
 
 
 def _quaternions(table: MessageTable) -> Floats:
@@ -360,6 +363,7 @@ class _Subscription:
 
     label: str  # Topic name, with the instance if it is not the first
     layout: np.dtype[np.void] | None  # Fields of its records without padding; None for topics that are not wanted
+    identity: StreamIdentity
     records: int = 0
     data: bytearray = field(default_factory=bytearray)
 
@@ -378,7 +382,7 @@ class _Subscription:
         time_ns = np.where(good, time_us, 0).astype(np.int64) * NS_PER_US
         # vehicle_gnss nests a whole message of sensor_gnss.
         columns |= {name.removeprefix("receiver."): records[name] for name in columns if name.startswith("receiver.")}
-        return MessageTable(self.label, time_ns, columns).select(good).sort(losses)
+        return MessageTable(self.label, time_ns, columns, self.identity).select(good).sort(losses)
 
 
 class _UlogParser:
@@ -517,7 +521,7 @@ class _UlogParser:
         if wanted and ("timestamp", "<u8") not in fields:
             self.losses.append(f"all {label} records were left out: no time stamps")
             wanted = False
-        subscription = _Subscription(label, layout if wanted else None)
+        subscription = _Subscription(label, layout if wanted else None, StreamIdentity(topic, instance=str(instance)))
         self.subscriptions.append(subscription)
         for size in range(layout.itemsize + 2, most + 3):
             self.record_headers[_HEAD.pack(size, ord("D")) + number] = (subscription, size + 3)

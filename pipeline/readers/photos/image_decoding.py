@@ -55,6 +55,7 @@ _DARKEST, _BRIGHTEST = 0.001, 0.999
 _SAMPLES = 1 << 20
 # Fast rather than small: extracted images are read only once or twice.
 _PNG_COMPRESSION_LEVEL = 1
+_VIDEO_FRAME_QUALITY = 98
 _PNG_DEPTH_AT = 24
 
 
@@ -320,3 +321,8 @@ def encode_png(image: AnyArray) -> bytes:
     if not good:
         raise ValueError("no image")
     return data.tobytes()
+
+
+def encode_video_frame(bgr: AnyArray) -> tuple[bytes, str]:
+    """The content and the suffix of a file that is quick to write, and loses far less than the video has lost."""
+    return cv2.imencode(".jpg", bgr, [cv2.IMWRITE_JPEG_QUALITY, _VIDEO_FRAME_QUALITY])[1].tobytes(), ".jpg"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import mmap
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from fractions import Fraction
@@ -14,10 +14,10 @@ import numpy as np
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.limits import TABLE_BYTES, check_limit
-from pipeline.geometry.arrays import Bools, Ints
+from pipeline.geometry.arrays import Bools, Bytes, Ints
 from pipeline.readers.files import local_copy
 from pipeline.readers.flight_log import NS_PER_S, ImageStream, Nanoseconds, nearest_index
-from pipeline.readers.photos.image_decoding import encode_png
+from pipeline.readers.photos.image_decoding import encode_png, encode_video_frame
 
 if TYPE_CHECKING:
     from av.container import InputContainer
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class _FrameIndex:
+class FrameIndex:
     """All frames, sorted by presentation time."""
 
     pts: Ints  # (n,) presentation times, in units of the time base
@@ -45,6 +45,11 @@ class _FrameIndex:
 
 def describe_video(location: str) -> tuple[ImageStream, dict[str, Any]]:
     """Reads the frame times (after the first one) and properties of a video."""
+    return index_video(location)[:2]
+
+
+def index_video(location: str) -> tuple[ImageStream, dict[str, Any], FrameIndex]:
+    """The same with its index. This reads the whole file, so `decode_frames` takes it."""
     with _open_video(location) as (container, stream):
         index = _read_frame_index(location, container, stream)
         time_ns = index.time_ns
@@ -66,7 +71,7 @@ def describe_video(location: str) -> tuple[ImageStream, dict[str, Any]]:
         first = _FrameDecoder(container, stream, index).frame(0)
         facts["rotation_deg"] = 0 if first is None else int(first.rotation)
         name = Path(location).name
-        return ImageStream(name, time_ns, "", context.name, context.width, context.height), facts
+        return ImageStream(name, time_ns, "", context.name, context.width, context.height), facts, index
 
 
 def _has_dji_track(path: Path) -> bool:
@@ -104,25 +109,48 @@ def read_subtitle_track(location: str) -> str:
     return "".join(cues)
 
 
+@dataclass(frozen=True, slots=True)
+class DecodedFrame:
+    """A frame as the decoder gives it."""
+
+    frame: VideoFrame
+    is_lossy: bool
+
+    def to_grey(self, longest_px: int) -> Bytes:
+        """Luminance (height, width), reduced to at most this size."""
+        scale = min(1.0, longest_px / max(self.frame.width, self.frame.height))
+        size = round(scale * self.frame.width), round(scale * self.frame.height)
+        return np.ascontiguousarray(self.frame.reformat(*size, "gray", interpolation="AREA").to_ndarray(), np.uint8)
+
+    def encode(self, *, lossless: bool = False) -> tuple[bytes, str]:
+        """The content and the suffix of an image file."""
+        bgr = self.frame.to_ndarray(format="bgr24")
+        return encode_video_frame(bgr) if self.is_lossy and not lossless else (encode_png(bgr), ".png")
+
+
+def decode_frames(
+    location: str, numbers: Iterable[int], index: FrameIndex | None = None
+) -> Iterator[tuple[int, DecodedFrame]]:
+    """Yields some frames with their numbers. Damaged ones are skipped."""
+    with _open_video(location) as (container, stream):
+        decoder = _FrameDecoder(container, stream, index or _read_frame_index(location, container, stream))
+        for number in numbers:
+            if (frame := decoder.frame(number)) is not None:
+                yield number, DecodedFrame(frame, stream.codec_context.codec.lossy)
+
+
 def read_frames(location: str, times_ns: Sequence[int] | Nanoseconds) -> Iterator[tuple[int, bytes, str]]:
     """Yields the frames nearest to times after the first one: time, PNG and suffix. Damaged frames are skipped."""
-    with _open_video(location) as (container, stream):
-        index = _read_frame_index(location, container, stream)
-        time_ns = index.time_ns
-        decoder = _FrameDecoder(container, stream, index)
-        image: tuple[int, bytes] | None = None
-        for at in nearest_index(time_ns, np.asarray(times_ns, np.int64)).tolist():
-            if image is None or image[0] != at:
-                frame = decoder.frame(at)
-                image = None if frame is None else (at, encode_png(frame.to_ndarray(format="bgr24")))
-            if image is not None:
-                yield int(time_ns[at]), image[1], ".png"
+    images, _, index = index_video(location)
+    numbers = nearest_index(images.time_ns, np.asarray(times_ns, np.int64)).tolist()
+    for number, frame in decode_frames(location, numbers, index):
+        yield int(images.time_ns[number]), *frame.encode(lossless=True)
 
 
 class _FrameDecoder:
     """Decodes single frames, and seeks only when necessary."""
 
-    def __init__(self, container: InputContainer, stream: VideoStream, index: _FrameIndex) -> None:
+    def __init__(self, container: InputContainer, stream: VideoStream, index: FrameIndex) -> None:
         self._container, self._stream, self._index = container, stream, index
         self._frames: Iterator[VideoFrame] = iter(())
         self._at = -1
@@ -149,7 +177,7 @@ class _FrameDecoder:
         return None
 
 
-def _read_frame_index(location: str, container: InputContainer, stream: VideoStream) -> _FrameIndex:
+def _read_frame_index(location: str, container: InputContainer, stream: VideoStream) -> FrameIndex:
     """Reads the times of all packets, except those hidden by an edit list."""
     import av  # noqa: PLC0415 - heavy
 
@@ -163,7 +191,7 @@ def _read_frame_index(location: str, container: InputContainer, stream: VideoStr
     shown, first = np.unique(np.array(pts, np.int64), return_index=True)
     if not len(shown) or stream.time_base is None:
         raise _invalid_video_error(location, "no video frame")
-    return _FrameIndex(shown, np.array(key, np.bool_)[first], stream.time_base)
+    return FrameIndex(shown, np.array(key, np.bool_)[first], stream.time_base)
 
 
 @contextmanager

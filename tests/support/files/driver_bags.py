@@ -19,6 +19,8 @@ _TYPES = {
     "px4_msgs/msg/VehicleGlobalPosition": _PX4
     + "float64 lat, float64 lon, float32 alt, float32 alt_ellipsoid, float32 delta_alt, uint8 lat_lon_reset_counter, "
     "uint8 alt_reset_counter, float32 eph, float32 epv, float32 terrain_alt, bool[2] flags",
+    "px4_msgs/msg/GimbalDeviceAttitudeStatus": "uint64 timestamp, uint8 target_system, uint8 target_component, "
+    "uint16 device_flags, float32[4] q, float32[3] angular_velocity, uint32 failure_flags, bool received_from_mavlink",
     "mocap4r2_msgs/msg/Marker": "int8 id_type, int32 marker_index, string marker_name, geometry_msgs/Point translation",
     "mocap4r2_msgs/msg/RigidBody": "string rigid_body_name, Marker[] markers, geometry_msgs/Pose pose",
     "mocap4r2_msgs/msg/RigidBodies": "std_msgs/Header header, uint32 frame_number, RigidBody[] rigidbodies",

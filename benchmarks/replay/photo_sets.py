@@ -24,7 +24,7 @@ from pipeline.flight import camera_poses_from_table
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
-from stages import ingest
+from pipeline.steps import ingest
 from tests.support.files.tag_damages import write_damaged
 from tests.support.flights import SMALL
 from tests.support.scenes.repeated_rows import FLYING_M, Positions, Rows

@@ -35,7 +35,7 @@ from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.oriented_tables import OrientedTables, orient_tables
 from pipeline.orientation.view_graph import ViewGraph
 from pipeline.readers.photos.photo_records import PhotoRecord
-from stages import ingest
+from pipeline.steps import ingest
 
 # A photo is joined wrongly if it is off by this share of the scene's distance, or its optical axis by this angle.
 _WRONG_SHARE, _WRONG_DEG = 0.15, 10.0

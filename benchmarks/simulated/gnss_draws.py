@@ -10,7 +10,7 @@ root mean squares.
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -24,14 +24,14 @@ from benchmarks.rules.suite import Figures, run_command
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard
-from pipeline.refinement.flight.bundle_adjustment import refine_flight
+from pipeline.refinement.flight.bundle_adjustment import AdjustmentInputs, adjust_flight, refine_flight
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
 from pipeline.simulation.example import SyntheticFlight
 from pipeline.simulation.flight import FORWARD, NO_ERRORS, Trajectory, simulate_trajectory
 from pipeline.simulation.renderer import CAMERA
 from pipeline.simulation.site import FLIGHT_HEADING_RAD, Site, enu_from_flight_axes
-from stages import refine
+from pipeline.steps import _refine_modes
 from tests.support.truth.flight_errors import Redraw, compare_depths
 from tests.support.truth.flight_truth import FlightTruth
 from tests.support.truth.receiver_errors import RECEIVERS, measure_scale
@@ -72,11 +72,11 @@ def _load_flight(name: str, folder: Path) -> tuple[Redraw, list[TrackShard], Flo
         run_command(["run", "--photos", folder / "photos", "--out", run, "--to", "match"], folder / "log")
     given: list[tuple[Flight, list[TrackShard]]] = []
 
-    def keep_inputs(log: Flight, tracks: Sequence[TrackShard], **more: Any) -> RefinedFlight:
-        given.append((log, [TrackShard.of(shard.load()) for shard in tracks if shard.frames]))
-        return refine_flight(log, tracks, **more)
+    def keep_inputs(inputs: AdjustmentInputs, *more: Any) -> RefinedFlight:
+        given.append((inputs.log, [TrackShard.of(shard.load()) for shard in inputs.tracks if shard.frames]))
+        return adjust_flight(inputs, *more)
 
-    with mock.patch.object(refine, "refine_flight", keep_inputs):
+    with mock.patch.object(_refine_modes, "adjust_flight", keep_inputs):
         run_command(["run", "--out", run, "--from", "refine", "--to", "refine"], folder / "log")
     (log, tracks), truth, matches, depths = given[0], FlightTruth(folder / "truth"), [], []
     for pair in log.spread_pairs():

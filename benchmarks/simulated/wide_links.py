@@ -11,7 +11,7 @@ import pandas as pd
 
 from benchmarks.rules.suite import run_command
 from pipeline.engine.run_folder import RunFolder
-from stages import refine
+from pipeline.steps import _refine_modes
 from tests.support.scenes.wide_links import LAYOUTS, LENS, measure_errors, write_flight
 
 
@@ -40,7 +40,7 @@ def main() -> None:
         for seed in options.seeds:
             folder = options.out / f"{layout}{seed}"
             words = ["run", *write_flight(folder, layout, seed), "--out", folder / "run", "--to", "fuse"]
-            with mock.patch.object(refine, "find_lost_ties", return_value=[]):
+            with mock.patch.object(_refine_modes, "find_lost_ties", return_value=[]):
                 run_command([*words, "--from", "ingest"], folder / "log")
             rows[layout, "without", seed] = _measure(folder / "run", layout, seed)
             run_command([*words, "--from", "refine"], folder / "log")

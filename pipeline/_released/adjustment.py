@@ -16,7 +16,8 @@ from pipeline.geometry.poses import (
 )
 from pipeline.refinement.control.gcp_solver import PixelRays
 from pipeline.refinement.feature_tracks import load_stored
-from pipeline.refinement.flight.bundle_problem import _LEAST_DAMPING, ROBUST_SCALE, AdjustmentState, BundleProblem
+from pipeline.refinement.flight._network import ROBUST_SCALE, AdjustmentState
+from pipeline.refinement.flight.bundle_problem import _LEAST_DAMPING, BundleProblem
 from pipeline.refinement.flight.cross_validation import _rms
 from pipeline.refinement.flight.error_model import count_surplus
 from pipeline.refinement.flight.noise_levels import _own_factors

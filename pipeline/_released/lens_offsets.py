@@ -10,7 +10,8 @@ import numpy as np
 
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.refinement.feature_tracks import TrackShard, load_stored
-from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
+from pipeline.refinement.flight._network import ROBUST_SCALE, AdjustmentState
+from pipeline.refinement.flight.bundle_problem import BundleProblem
 from pipeline.refinement.flight.error_model import choose_inflation
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.track_elimination import TrackEliminator, TrackState

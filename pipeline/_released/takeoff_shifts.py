@@ -12,7 +12,7 @@ from pipeline.geometry.arrays import Floats
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import MeasuredPose
 from pipeline.geometry.rotations import skew
-from pipeline.refinement.flight.bundle_problem import RTK_M
+from pipeline.refinement.flight._network import RTK_M
 from pipeline.refinement.flight.systematic_errors import number_takeoffs
 
 # Prior of the rotation, rad, and of the change of scale by which the map has given way to a shift.

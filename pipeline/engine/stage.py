@@ -5,13 +5,13 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
 import pyarrow as pa
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
+from pipeline.engine._datasets import map_to_dataset
 from pipeline.engine.config import MAX_FAILED_SHARE, Configuration, is_path_field
 from pipeline.engine.digests import FileDigests
 from pipeline.engine.executors import Executor
@@ -19,7 +19,7 @@ from pipeline.engine.facts import IngestFacts, StageFacts
 from pipeline.engine.flight_label import FlightLabel, label_flight
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.progress import ProgressReporter
-from pipeline.engine.run_folder import RunFolder, finished_file, output_name
+from pipeline.engine.run_folder import RunFolder, output_name
 from pipeline.engine.tables import read_table, write_batches, write_table
 from pipeline.engine.versions import installed_versions
 from pipeline.engine.work import Item, Work
@@ -256,9 +256,8 @@ class Context(Work):
 
         Parts finished by an interrupted run are kept.
         """
-        job = partial(_write_shard, self.output_path(name), name, function, shard)
-        for _ in self.map(job, enumerate(items), shard=shard, label=label, here=here, total=total):
-            pass
+        folder = self.output_path(name)
+        map_to_dataset(self, folder, name, function, items, shard=shard, label=label, here=here, total=total)
 
 
 def read_setting_part(configuration: Configuration, key: str, digests: FileDigests) -> tuple[str, Any]:
@@ -278,14 +277,3 @@ def _check_declared(name: str, declared: Sequence[str]) -> None:
 def _checked(name: str, table: pa.Table) -> pa.Table:
     TABLES[name].check(table)
     return table
-
-
-def _write_shard(
-    folder: Path, name: str, function: Callable[[Sequence[Item]], pa.Table], shard: int, items: list[tuple[int, Item]]
-) -> None:
-    path = folder / f"part-{items[0][0] // shard:05d}.parquet"
-    if path.exists():
-        return
-    table = _checked(name, function([item for _, item in items]))
-    with finished_file(path, folder.parent / "unfinished") as temporary:
-        write_table(temporary, table)

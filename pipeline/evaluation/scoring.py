@@ -118,21 +118,23 @@ class FrameScore:
         own = np.hypot(scored.reference.spread_m, scored.own_sigma_m)[kept]
         total, some = np.hypot(own, pose), slice(None, None, max(len(depth) // _HEIGHTS_PER_FRAME, 1))
         return FrameScore(
-            n_matches,
-            n_visible,
-            len(reference),
-            by(np.zeros(len(reference), np.int64), 1)[:, :, 0],
-            by(bin_indices(distance, ranges), len(ranges) - 1),
-            by(bin_indices(samples.parallax_deg, PARALLAX_EDGES_DEG), len(PARALLAX_EDGES_DEG) - 1),
-            frame_id,
-            CalibrationSums.of(depth, sigma, true, total),
-            CalibrationSums.of(depth, sigma, true, own),
-            position_error_sums(depth, true, scored.rays_in_enu[kept]),
-            ((depth - true) * scored.rays_in_enu[kept][:, 2])[some],
-            CalibrationSums.of(depth, sigma, true, np.zeros(len(true))),
-            np.array([[is_gross(samples.depth_m[of, m], reference[of]).sum() for of in sets[m]] for m in methods]),
-            int(np.sum(is_gross(depth, true) & (depth > true))),
-            (np.column_stack([spread, pose, total]) / true[:, None])[some],
+            n_matches=n_matches,
+            n_visible=n_visible,
+            n_scored=len(reference),
+            errors=by(np.zeros(len(reference), np.int64), 1)[:, :, 0],
+            by_range=by(bin_indices(distance, ranges), len(ranges) - 1),
+            by_parallax=by(bin_indices(samples.parallax_deg, PARALLAX_EDGES_DEG), len(PARALLAX_EDGES_DEG) - 1),
+            frame_id=frame_id,
+            calibration=CalibrationSums.of(depth, sigma, true, total),
+            calibration_alone=CalibrationSums.of(depth, sigma, true, own),
+            positions=position_error_sums(depth, true, scored.rays_in_enu[kept]),
+            height_errors_m=((depth - true) * scored.rays_in_enu[kept][:, 2])[some],
+            calibration_bare=CalibrationSums.of(depth, sigma, true, np.zeros(len(true))),
+            gross=np.array(
+                [[is_gross(samples.depth_m[of, m], reference[of]).sum() for of in sets[m]] for m in methods]
+            ),
+            n_behind=int(np.sum(is_gross(depth, true) & (depth > true))),
+            reference_shares=(np.column_stack([spread, pose, total]) / true[:, None])[some],
         )
 
 

@@ -223,7 +223,7 @@ def _describe_topics(
 
 
 def _describe_world(streams: LogStreams, settings: RigSettings) -> dict[str, tuple[str, RigOrigin]]:
-    driver = find_stream_driver(streams.log, require(streams.track))
+    driver = find_stream_driver(streams.log, streams.local or require(streams.positions))
     if streams.local:
         origin = RigOrigin.DRIVER if driver.is_z_up else RigOrigin.CONVENTION
         return {"up axis": (settings.up_axis, RigOrigin.SETTING) if settings.up_axis else ("z", origin)}

@@ -69,7 +69,7 @@ def choose_stream(
 ) -> StreamChoice[_Stream_co] | None:
     """The first of the streams that the tests leave, in their order; None without any."""
     left = list(ranked)
-    failures = {}
+    failures: dict[str, str] = {}
     for test in tests:
         if len(left) > 1:
             scores = np.array([test.score(stream) for stream in left], np.float64)

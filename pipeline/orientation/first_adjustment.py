@@ -19,7 +19,8 @@ from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.pose_graph import LEAST_SHARE
 from pipeline.orientation.reconstruction import list_ties
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
-from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem, measure_spread
+from pipeline.refinement.flight._network import ROBUST_SCALE, AdjustmentState, measure_spread
+from pipeline.refinement.flight.bundle_problem import BundleProblem
 from pipeline.refinement.flight.focal_length import is_determined
 from pipeline.refinement.sparse_cholesky import LinearSystem
 from pipeline.refinement.tie_matches import build_tie_tracks

@@ -77,6 +77,6 @@ def is_depth_image(location: str) -> bool:
         return False
     try:
         with Image.open(location) as image:
-            return image.mode.startswith("I") and not image.getexif() and not np.all(image)
+            return image.mode.startswith("I") and not image.getexif() and not np.asarray(image).all()
     except (OSError, ValueError, SyntaxError, Image.DecompressionBombError):
         return False

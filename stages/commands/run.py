@@ -175,7 +175,8 @@ def run_workflow(
     With `strict`, an unusable map is not exported.
     """
     base = _base_layer(workflow, sources, folder)
-    by_hand = [*overrides, ("default", {"dense": {}} if dense else {})]
+    by_hand = list(overrides)
+    by_hand.append(("default", {"dense": {}} if dense else {}))
     if lidar:
         by_hand.insert(0, ("command line", absolute_paths({"score": {"lidar": lidar}}, CONFIG_MODELS, Path.cwd())))
     if reference:

@@ -53,6 +53,7 @@ from pipeline.readers.lidar.tile_sets import check_extents, read_stated_tile, re
 from pipeline.readers.lidar.tiles import LidarTile, read_tile
 from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.readers.text.known_lengths import surveyed_list
+from pipeline.steps._registration import register_points
 from stages.runs._own_exports import without_own_exports
 from stages.runs.loading import (
     find_control_points,
@@ -63,7 +64,6 @@ from stages.runs.loading import (
     resolve_farthest,
     resolve_nearest,
 )
-from stages.runs.score_registration import register_run
 from stages.runs.surfaces import open_classes
 
 
@@ -277,7 +277,7 @@ def find_lidar_shift(
     context: Context, reference: LidarReference, survey: LidarSurvey, views: Sequence[FrameView], sigma_m: float
 ) -> ReferenceShift:
     """The shift of the tiles to the points of a run; `sigma_m` is that of their heights."""
-    return register_run(context, reference, survey, views, sigma_m, None).find_shift()
+    return register_points(context.input_path("points"), reference, survey, views, sigma_m, None).find_shift()
 
 
 def evaluate_control_points(

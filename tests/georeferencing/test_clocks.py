@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pipeline.geometry.arrays import Floats
-from pipeline.georeferencing.camera_clock import TrackOffset, fit_offset_to_track
+from pipeline.georeferencing._track_offset import TrackOffset, fit_offset_to_track
 from pipeline.georeferencing.exposure_alignment import align_photos_to_events
 from pipeline.georeferencing.log_streams import fit_clock
 from pipeline.readers.gps_time import GPS_EPOCH, leap_seconds, utc_from_gps, utc_ns_from_gps

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from pipeline.georeferencing.camera_clock import choose_offset
+from pipeline.georeferencing._track_offset import choose_offset
 
 OFFSETS_S = np.linspace(-10.0, 10.0, 2001)
 

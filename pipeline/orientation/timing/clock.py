@@ -12,7 +12,8 @@ from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.epipolar import epipolar_arc_distance
 from pipeline.geometry.poses import CameraPose
-from pipeline.georeferencing.camera_clock import ClockMatch, PhotoTimes, choose_offset
+from pipeline.georeferencing._track_offset import choose_offset
+from pipeline.georeferencing.camera_clock import ClockMatch, PhotoTimes
 from pipeline.georeferencing.camera_pose import camera_poses
 from pipeline.georeferencing.clock_choice import ClockCandidate
 from pipeline.georeferencing.log_streams import LogStreams

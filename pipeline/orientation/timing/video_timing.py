@@ -19,7 +19,7 @@ from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import vector_from_rotation
-from pipeline.georeferencing.camera_clock import OFFSET_MARGIN, choose_offset
+from pipeline.georeferencing._track_offset import OFFSET_MARGIN, choose_offset
 from pipeline.georeferencing.camera_pose import LoggedTrack
 from pipeline.georeferencing.log_sources import LogSource
 from pipeline.images.image_files import ImageFile

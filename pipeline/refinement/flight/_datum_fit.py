@@ -17,7 +17,7 @@ from pipeline.geometry._datum import FlightDatum, similarity_jacobian
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.poses import LENS, CameraPose, PoseCovariances, common_covariance, frame_covariance
 from pipeline.refinement.feature_tracks import TrackShard
-from pipeline.refinement.flight.bundle_problem import AdjustmentState
+from pipeline.refinement.flight._network import AdjustmentState
 from pipeline.refinement.flight.error_model import FlightErrors
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.surface_ties import PairPoints, Triangulation

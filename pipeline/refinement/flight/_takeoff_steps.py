@@ -16,7 +16,8 @@ from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.refinement.control.limits import FREE_M
-from pipeline.refinement.flight.bundle_problem import RTK_M, AdjustmentState, BundleProblem
+from pipeline.refinement.flight._network import RTK_M, AdjustmentState
+from pipeline.refinement.flight.bundle_problem import BundleProblem
 from pipeline.refinement.flight.systematic_errors import STEP
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 

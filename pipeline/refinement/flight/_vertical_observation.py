@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 import numpy as np
@@ -9,12 +10,14 @@ import numpy as np
 from pipeline.flight import Flight
 from pipeline.geometry._level_images import observe_vertical
 from pipeline.geometry.arrays import Floats, Ints
+from pipeline.refinement.flight._network import Equations
+from pipeline.refinement.flight.observations import Iterate, ObservationEquations
 
 _UP = np.array([0.0, 0.0, 1.0])
 
 
 @dataclass(frozen=True, slots=True)
-class VerticalObservation:
+class VerticalObservation(ObservationEquations):
     """One observation of the whole map. Each of its m frames has a share, which is too weak to bend the shape."""
 
     frames: Ints  # (m,)
@@ -32,8 +35,8 @@ class VerticalObservation:
         level = observe_vertical(rotations, _UP)
         return cls(frames, level @ rotations / np.sqrt(len(frames))) if len(level) else None
 
-    def linearise(self, rotations: Floats) -> tuple[Ints, Floats, Floats]:
-        """Keys (m, 1), derivatives (m, k, 6) and residuals (m, k) in sigmas, at the rotations of all frames."""
-        level = self.level_in_camera @ rotations[self.frames].swapaxes(1, 2)
+    def linearise(self, at: Iterate) -> Iterator[Equations]:
+        """The level directions have no vertical part."""
+        level = self.level_in_camera @ at.state.placed.rotation[self.frames].swapaxes(1, 2)
         by_rotation = np.cross(level, _UP)
-        return self.frames[:, None], np.dstack([by_rotation, np.zeros_like(level)]), level @ _UP
+        yield self.frames[:, None], np.dstack([by_rotation, np.zeros_like(level)]), level @ _UP

@@ -1,9 +1,9 @@
-"""The unknowns and the cost of a bundle adjustment with the log as prior, and the search for its minimum."""
+"""The solver of the bundle adjustment: Levenberg-Marquardt over a list of groups of observations."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import numpy as np
@@ -14,28 +14,25 @@ from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_change
 from pipeline.geometry.lens_residual import RESIDUAL_TERMS
 from pipeline.geometry.poses import CameraPose, MeasuredPose
-from pipeline.geometry.rotations import gimbal_error_axes, vector_from_rotation
+from pipeline.geometry.rotations import gimbal_error_axes
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.readers.photos.pose_accuracy import CONSUMER
-from pipeline.refinement.control.gcp_solver import PixelRays, eliminate_point, triangulate
 from pipeline.refinement.control.length_observations import LengthEquation, ObservedLength
 from pipeline.refinement.feature_tracks import TrackShard
-from pipeline.refinement.flight._vertical_observation import VerticalObservation
+from pipeline.refinement.flight._network import LEAST_M, LEAST_RAD, ROBUST_SCALE, RTK_M, TINY, AdjustmentState, Network
+from pipeline.refinement.flight._observation_groups import USUAL_GROUPS
 from pipeline.refinement.flight.lens_calibration import LensCalibration
+from pipeline.refinement.flight.observations import Iterate, Observations
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
-from pipeline.refinement.flight.surface_ties import SurfaceTies
-from pipeline.refinement.flight.systematic_errors import CLOCK, DRIFTS, STEP, SystematicErrors, model_systematic_errors
-from pipeline.refinement.flight.timing_jitter import measure_steps, split_stated_jitter, whiten_jitter
+from pipeline.refinement.flight.systematic_errors import DRIFTS, model_systematic_errors
+from pipeline.refinement.flight.timing_jitter import measure_steps, split_stated_jitter
 from pipeline.refinement.flight.track_elimination import TrackEliminator, TrackState
 from pipeline.refinement.nested_dissection import elimination_order
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 
-# Of Cauchy's loss, in sigmas.
-ROBUST_SCALE = 3.0
 _MOST_STEPS = 40
 # The robust scale falls by this factor at each step. Any faster, a logged position that jumps stays where it is.
 _NARROWING = 0.4
-_NONE = 1e-12
 # Largest share of the last step that the next one takes along.
 _MOST_CARRIED = 0.9
 # Damping after the first step that did not lower the cost.
@@ -56,74 +53,14 @@ _LEAST_REPLACED_RAD = np.radians(2.0)
 # Largest last step, in sigmas of the log.
 DONE = 1e-2
 FAR_SIGMAS = DEFAULT_OPTIONS.wrong_pose_sigmas
-# Median length of three independent errors, in sigmas.
-_USUAL_SIGMAS = 1.54
-_LEAST_RAD, _LEAST_M = 1e-6, 1e-4
-_LEAST_DRIFT = np.where(np.isin(DRIFTS, ("height", "place", "start height")), _LEAST_M, _LEAST_RAD)
-# Positions with a smaller sigma come from RTK, whose noise says nothing about that of other positions.
-RTK_M = 0.05
 _STEADIEST = np.array([*np.radians(CONSUMER.own_attitude_deg), *CONSUMER.own_position_m])
-# A held parameter has this share of its sigma in the normal equations.
-_HELD = 1e-3
-
-
-@dataclass(slots=True)
-class AdjustmentState:
-    """Current values of all unknowns."""
-
-    placed: CameraPose  # Poses of all n frames
-    # (n, 3) rad, rotation of every frame's camera while it was read beside the logged one, on its own axes
-    turned: Floats
-    constant: Floats  # (c,) constant systematic errors
-    drift: Floats  # (k, d) the DRIFTS at the knots, m and rad
-    lens: Floats  # Changes of the lens parameters
-    tracks: list[TrackState | Path]  # Depths and residuals of each shard
-    points: list[Floats]  # (3,) of each control point, ENU m
-    scatter: float = 1.0  # Only for released programs
-    converged: bool = False  # Whether the last step was small enough
-    costs: Floats = field(default_factory=lambda: np.zeros(0))  # Of the matches, at the robust scales of a search
-    pair_residuals: Mapping[tuple[int, int], float] = field(default_factory=dict)  # Medians by ref and src, in sigmas
-    last_step: tuple[Mapping[int, Floats], float] | None = None  # By key, with its gain, if the next may continue it
-    walk_m: Floats = field(default_factory=lambda: np.zeros((0, 3)))  # (n, 3) the receiver's walk at each frame
 
 
 @dataclass(frozen=True, slots=True)
-class BundleProblem:
-    """A flight to refine."""
+class BundleProblem(Network):
+    """A network with its groups of observations, and the search for its minimum."""
 
-    logged: CameraPose  # Poses of all n frames
-    gimbal_from_enu: Floats  # (n, 3, 3) from rotation vectors to errors of yaw, pitch and roll
-    own_sigma: Floats  # (n, 6) of each frame's independent error: yaw, pitch, roll, east, north, up
-    turn_sigma_rad: Floats  # (n,) of the rotation of each frame's camera while it was read
-    turning: bool  # Whether any camera turns
-    shared: SystematicErrors
-    lenses: LensCalibration
-    tracks: Sequence[TrackShard]
-    control: Sequence[GroundControlPoint] = ()
-    control_frames: Sequence[Ints] = ()  # Indices of the frames of each control point
-    inflation: float = 1.0  # Factor by which the information of the matches is too large
-    run: Map = map
-    order: Sequence[Ints] = ()  # Of the unknowns' elimination
-    first: tuple[CameraPose, Floats] | None = None  # Poses and lens changes to start from; None for the logged ones
-    measured: Bools | bool = True  # (n, 6) which values of the log are measurements
-    yaw_drift_rad: float = _LEAST_RAD  # Sigma of the slow change of the logged yaw
-    set_aside: frozenset[tuple[int, int]] = frozenset()  # Indices of ref and src of wrong pairs
-    drift_factors: Floats | float = 1.0  # (d,) by which the flight shows the DRIFTS to be larger than usual
-    held: Bools | bool = False  # (u,) which of the unknown lens parameters stay as given
-    ties: SurfaceTies | None = None  # Points that must lie on a reference surface
-    options: AdjustmentOptions = DEFAULT_OPTIONS
-    walk_factors: Floats = field(default_factory=lambda: np.ones(3))  # (3,) size of the walk over the usual one
-    jump_factors: Floats | float = 1.0  # (n - 1, 3) by which single steps of the walk are larger
-    jumped_m: Floats | float = 0.0  # (n - 1, 3) sum of the jumps up to each step; the walk fades towards it
-    clock_factor: float = 1.0  # Sigma of the clock over the usual one
-    lengths: Sequence[LengthEquation] = ()
-    jitter_s: Floats | float = 0.0  # (n,) sigma of each frame's own error in time; `own_sigma` is without it
-    least_sigma: Floats | float = 0.0  # (n, 6) below which no estimate of `own_sigma` falls
-    stated_sigma: Floats | float = 0.0  # (n, 6) `own_sigma` before any estimate
-    mark_factor: float = 1.0  # Sigma of the marks of control points over the usual one
-    step_factors: Floats | float = 1.0  # Sigmas of the steps between take-offs over those in `shared`
-    fixed_boresight: frozenset[str] = frozenset()  # The angles that stay as given
-    vertical: VerticalObservation | None = None
+    further: Sequence[Observations] = ()  # Beside those that every flight may have
 
     @classmethod
     def from_flight(
@@ -149,7 +86,7 @@ class BundleProblem:
         def find_frames(point: GroundControlPoint) -> Ints:
             return np.array([names.index(frame) for frame in point.frames])
 
-        own_sigma = np.hstack([np.maximum(own_rad, _LEAST_RAD), np.maximum(own_m, _LEAST_M)])
+        own_sigma = np.hstack([np.maximum(own_rad, LEAST_RAD), np.maximum(own_m, LEAST_M)])
         problem = cls(
             CameraPose(rotations, centres),
             np.asarray(np.linalg.pinv(gimbal_error_axes(rotations)), np.float64),
@@ -170,6 +107,11 @@ class BundleProblem:
         )
         problem = replace(problem, order=problem._elimination_order())
         return problem.with_first_poses(log) if log.first_poses else problem
+
+    @property
+    def groups(self) -> list[Observations]:
+        """All that is observed."""
+        return [*USUAL_GROUPS, *self.further]
 
     def with_first_poses(self, log: Flight) -> BundleProblem:
         """The problem with a start, and with a first estimate of the log's noise from its distance to that start."""
@@ -196,9 +138,7 @@ class BundleProblem:
         replaced_rad = np.fmax(common_rad, _LEAST_REPLACED_RAD) * np.sqrt(self.n_frames)
         sigma[:, :3] = np.where(measured[:, :3], np.maximum(sigma[:, :3], noise[:3]), replaced_rad)
         sigma[:, 3:] = np.where(sigma[:, 3:] < RTK_M, sigma[:, 3:], np.maximum(sigma[:, 3:], noise[3:]))
-        yaw_drift_rad = max(
-            float(np.std(by_axis[0])) if len(by_axis[0]) and self.options.yaw_drift else 0.0, _LEAST_RAD
-        )
+        yaw_drift_rad = max(float(np.std(by_axis[0])) if len(by_axis[0]) and self.options.yaw_drift else 0.0, LEAST_RAD)
         return replace(problem, own_sigma=sigma, measured=measured, yaw_drift_rad=yaw_drift_rad, jitter_s=jitter_s)
 
     def with_residual_terms(self, state: AdjustmentState, sigma: Floats) -> tuple[BundleProblem, AdjustmentState]:
@@ -226,32 +166,6 @@ class BundleProblem:
             points=[one.surveyed_m for one in self.control],
             walk_m=np.zeros((self.n_frames, 3)),
         )
-
-    def deviation_from_log(self, state: AdjustmentState) -> Floats:
-        """(n, 6) rotation and shift of every frame relative to its logged pose."""
-        turned = state.placed.rotation @ self.logged.rotation.swapaxes(1, 2)
-        return np.hstack([vector_from_rotation(turned), state.placed.centre - self.logged.centre])
-
-    def own_errors(self, state: AdjustmentState) -> Floats:
-        """(n, 6) independent errors of the log in sigmas: yaw, pitch, roll, east, north, up.
-
-        With jitter, east and north are replaced by two axes across and along the path.
-        """
-        off = self.deviation_from_log(state) - self._systematic_part(state)
-        return np.einsum("nij,nj->ni", self._whitening(), off)
-
-    def deviation_sigmas(self, state: AdjustmentState) -> Floats:
-        """(n, 2) length of the independent errors of each frame's rotation and position, in sigmas."""
-        return np.linalg.norm(self.own_errors(state).reshape(-1, 2, 3), axis=2)
-
-    def _systematic_part(self, state: AdjustmentState) -> Floats:
-        """(n, 6) deviations that the systematic errors explain."""
-        shared = self.shared
-        out: Floats = shared.jacobian @ state.constant
-        out[:, 3:] += state.walk_m
-        share = shared.knot_weight[:, None]
-        before, after = state.drift[shared.knot_index], state.drift[shared.knot_index + 1]
-        return out + np.einsum("nid,nd->ni", shared.drift_jacobian, (1.0 - share) * before + share * after)
 
     def solve(
         self,
@@ -323,14 +237,6 @@ class BundleProblem:
             level = following
         return self._linearise_matches(state, self._eliminator(state, ROBUST_SCALE, last=True))
 
-    def _gained(
-        self, state: AdjustmentState, trial: AdjustmentState, scales: Sequence[float], levels: Iterable[int]
-    ) -> tuple[float, float]:
-        """By how much a trial lowers the cost, and that cost, at the robust scale at which it does best."""
-        weights = self.log_weights(state)
-        costs = [[self._cost(one, scales, level, weights) for one in (state, trial)] for level in levels]
-        return max((before - after, before) for before, after in costs)
-
     def linearise_matches(self, state: AdjustmentState, scale: float) -> LinearSystem:
         """The cost of the matches alone, at a robust scale; also improves the depths."""
         return self._linearise_matches(state, self._eliminator(state, scale))
@@ -372,53 +278,6 @@ class BundleProblem:
             system.damp(_ROUNDING)
             return system.covariances()
 
-    def log_derivatives(self) -> Floats:
-        """(n, 6, 9 + c + 2 d) derivatives of `own_errors` by the unknowns of `log_keys`."""
-        n, shared = self.n_frames, self.shared
-        drift, share = shared.drift_jacobian, shared.knot_weight[:, None, None]
-        own = np.broadcast_to(np.eye(6), (n, 6, 6))
-        by_errors = [shared.jacobian, (1.0 - share) * drift, share * drift, own[:, :, 3:]]
-        return self._whitening() @ np.dstack([own, -np.dstack(by_errors)])
-
-    # Keys of the unknowns: the n frames from 0, how their cameras turned from n, then the following.
-
-    @property
-    def n_frames(self) -> int:
-        """Number of frames."""
-        return len(self.logged.centre)
-
-    @property
-    def key_of_knots(self) -> int:
-        """First key of the drift."""
-        return 2 * self.n_frames
-
-    @property
-    def key_of_walk(self) -> int:
-        """First key of the receiver's walk."""
-        return self.key_of_knots + len(self.shared.knot_s)
-
-    @property
-    def key_of_constant(self) -> int:
-        """Key of the constant systematic errors."""
-        return self.key_of_walk + self.n_frames
-
-    @property
-    def key_of_lens(self) -> int:
-        """Key of the unknown lens parameters."""
-        return self.key_of_constant + 1
-
-    def _keys(self, frames: Ints) -> list[int]:
-        """Keys of the frames that see a ref frame's tracks, then of their turns if unknown, then of the lenses."""
-        keys = frames.tolist()
-        turns = [self.n_frames + key for key in keys] if self.turning else []
-        return [*keys, *turns, self.key_of_lens]
-
-    def log_keys(self) -> Ints:
-        """(n, 5) keys that the logged pose of each frame depends on: frame, constant errors, two knots and walk."""
-        frame, knot = np.arange(self.n_frames), self.key_of_knots + self.shared.knot_index
-        constant = np.full_like(frame, self.key_of_constant)
-        return np.column_stack([frame, constant, knot, knot + 1, self.key_of_walk + frame])
-
     def _eliminator(self, state: AdjustmentState, scale: float, *, last: bool = False) -> TrackEliminator:
         turned = state.turned if self.turning else None
         return TrackEliminator(self.lenses, state.placed, state.lens, turned, scale, last, [scale], self.set_aside)
@@ -449,150 +308,25 @@ class BundleProblem:
         return system
 
     def _system(self, state: AdjustmentState, of_matches: LinearSystem, scale: float) -> LinearSystem:
-        """The whole cost, linearised."""
+        """The normal equations of all groups."""
         system = LinearSystem(self._units(), self.order)
-        system.add_system(of_matches, 1.0 / self.inflation)
-        for i, (point, rays, by_lens) in enumerate(self.control_rays(state)):
-            state.points[i], _ = triangulate(point, rays, state.points[i], scale)
-            found = eliminate_point(point, rays, by_lens, state.points[i], scale)
-            system.add_quadratics([[*self.control_frames[i].tolist(), self.key_of_lens]], [found])
-        if self.ties:
-            points = self.ties.seen.triangulate(self.lenses, state.placed, state.lens, state.turned)
-            costs = self.ties.linearise(points, state.constant, turning=self.turning)
-            of_pairs = [[*self._keys(np.array(pair))[:-1], self.key_of_constant, self.key_of_lens] for pair in costs]
-            system.add_quadratics(of_pairs, [*costs.values()])
-        for keys, rows, residuals in self._priors(state, self.log_weights(state)):
-            system.add_rows(keys, rows, -residuals)
+        at = Iterate(self, state, self.log_weights(state), scale, of_matches=of_matches)
+        for group in self.groups:
+            group.add_to(system, at)
         return system
 
     def _cost(self, state: AdjustmentState, scales: Sequence[float], level: int, log_weights: Floats) -> float:
         """The cost of a linearised state, at one of the robust scales."""
-        square, scale = sum(np.sum(residuals**2) for *_, residuals in self._priors(state, log_weights)), scales[level]
-        for position, (point, rays, _) in zip(state.points, self.control_rays(state), strict=True):
-            residual = rays.linearise(position, scale)[0]
-            square += scale**2 * np.sum(np.log1p(np.sum(residual**2, axis=1) / scale**2))
-            square += np.sum(((position - point.surveyed_m) / point.sigmas_m) ** 2)
-        if self.ties:
-            points = self.ties.seen.triangulate(self.lenses, state.placed, state.lens, state.turned)
-            square += np.sum(self.ties.residuals(points, state.constant) ** 2)
-        return float(state.costs[level] / self.inflation + 0.5 * square)
+        at = Iterate(self, state, log_weights, scales[level], level)
+        return sum(group.measure_cost(at) for group in self.groups)
 
-    def control_rays(self, state: AdjustmentState) -> Iterator[tuple[GroundControlPoint, PixelRays, Floats]]:
-        """Each control point, the rays of its marks, and their derivatives by the lens parameters."""
-        for point, rays, by_lens in self._marked_rays(state, self.control, self.control_frames):
-            yield point, replace(rays, pixel_by_xy=rays.pixel_by_xy / self.mark_factor), by_lens
-
-    def _marked_rays(
-        self, state: AdjustmentState, points: Sequence[GroundControlPoint], of_points: Sequence[Ints]
-    ) -> Iterator[tuple[GroundControlPoint, PixelRays, Floats]]:
-        if not points:
-            return
-        frames, pixels = np.concatenate(of_points), np.concatenate([point.pixels for point in points])
-        seen = self.lenses.rays(frames, pixels, state.lens, state.turned)
-        at = [*map(CameraPose, state.placed.rotation[frames], state.placed.centre[frames] + seen.shift_m)]
-        rays = PixelRays.of(seen.xy, [self.lenses.cameras[k] for k in self.lenses.of_frame[frames]], at)
-        ends = np.cumsum([len(some) for some in of_points])
-        for point, rows in zip(points, np.split(np.arange(len(frames)), ends[:-1]), strict=True):
-            yield point, rays.take(rows), seen.by_lens[rows]
-
-    def _whitening(self) -> Floats:
-        """(n, 6, 6) from rotation and shift of a frame to units of its sigmas."""
-        out = np.tile(np.eye(6), (self.n_frames, 1, 1))
-        out[:, :3, :3] = self.gimbal_from_enu
-        out[:, 3:5, 3:5] = self.whiten_jitter()[0]
-        out[:, :3] /= self.own_sigma[:, :3, None]
-        out[:, :, 3:] /= self.own_sigma[:, None, 3:]
-        return out
-
-    def whiten_jitter(self) -> tuple[Floats, Floats]:
-        """See `timing_jitter.whiten_jitter`."""
-        if not np.any(self.jitter_s):
-            return np.tile(np.eye(2), (self.n_frames, 1, 1)), np.zeros((self.n_frames, 2))
-        return whiten_jitter(self.shared, self.own_sigma[:, 3:5], np.broadcast_to(self.jitter_s, self.n_frames))
-
-    def _units(self) -> dict[int, Floats]:
-        n, shared = self.n_frames, self.shared
-        units = dict(enumerate(self.own_sigma))
-        if self.turning:
-            units |= {n + i: np.full(3, sigma) for i, sigma in enumerate(self._turn_limits())}
-        bias = self.drift_sigmas()
-        units |= {self.key_of_knots + knot: bias for knot in range(len(shared.knot_s))}
-        units |= dict.fromkeys(range(self.key_of_walk, self.key_of_constant), self.walk_sigmas())
-        lens_sigma = self.lenses.sigma[self.lenses.unknown]
-        return units | {self.key_of_constant: shared.sigma, self.key_of_lens: lens_sigma}
-
-    def _turn_limits(self) -> Floats:
-        return np.maximum(self.turn_sigma_rad, _LEAST_RAD)
-
-    def log_weights(self, state: AdjustmentState) -> Floats:
-        """(n, 2) weights of the logged rotations and positions."""
-        far = self.deviation_sigmas(state)
-        # If all frames are far, the noise level is wrong, not the frames.
-        limit = self.options.wrong_pose_sigmas * measure_spread(far)
-        return np.minimum(1.0, limit / np.maximum(far, _NONE)) ** 2
-
-    def constant_sigmas(self) -> Floats:
-        """(c,) sigmas of the constant errors."""
-        factors = np.array([self.clock_factor if name == CLOCK else 1.0 for name in self.shared.names])
-        factors[[name == STEP for name in self.shared.names]] = self.step_factors
-        factors[[name in self.fixed_boresight for name in self.shared.names]] = _HELD
-        return self.shared.sigma * factors
-
-    def drift_sigmas(self) -> Floats:
-        """(d,) sigmas of the DRIFTS."""
-        return np.maximum([self.yaw_drift_rad, *self.shared.further_sigma], _LEAST_DRIFT) * self.drift_factors
-
-    def walk_sigmas(self) -> Floats:
-        """(3,) sigmas of the receiver's walk, m; RTK has none."""
-        return np.maximum(self.shared.drift_sigma_m, _LEAST_M) * self.walk_factors
-
-    def _priors(self, state: AdjustmentState, log_weights: Floats) -> Iterator[tuple[Ints, Floats, Floats]]:
-        """Keys (m, k), derivatives (m, r, s) and residuals (m, r) in sigmas, of the log and each other prior."""
-        unknown = self.lenses.unknown
-        weight = np.repeat(np.sqrt(log_weights), 3, axis=1)
-        rows = weight[:, :, None] * self.log_derivatives()
-        yield self.log_keys(), rows, weight * self.own_errors(state)
-        if self.turning:
-            yield self.turn_prior(state)
-        sigma = self.lenses.sigma[unknown] * np.where(self.held, _HELD, 1.0)
-        yield _zero_prior(self.key_of_lens, state.lens[unknown], sigma)
-        yield self.constant_prior(state)
-        yield from self.drift_priors(state)
-        yield from self.walk_priors(state)
-        yield from self.length_priors(state)
-        if self.vertical:
-            yield self.vertical.linearise(state.placed.rotation)
-
-    def length_priors(self, state: AdjustmentState) -> Iterator[tuple[Ints, Floats, Floats]]:
-        """As `_priors`, of each known length."""
-        for length in self.lengths:
-            row, residual = length.linearise(self._marked_rays(state, length.observed.ends, length.end_frames))
-            yield np.append(length.frames, self.key_of_lens)[None], row[None, None], np.array([[residual]])
-
-    def constant_prior(self, state: AdjustmentState) -> tuple[Ints, Floats, Floats]:
-        """As `_priors`, of the constant errors."""
-        return _zero_prior(self.key_of_constant, state.constant, self.constant_sigmas())
-
-    def turn_prior(self, state: AdjustmentState) -> tuple[Ints, Floats, Floats]:
-        """As `_priors`, of the rotation of each camera while it is read."""
-        limit = self._turn_limits()[:, None]
-        return self.n_frames + np.arange(self.n_frames)[:, None], np.eye(3) / limit[:, :, None], state.turned / limit
-
-    def drift_priors(self, state: AdjustmentState) -> Iterator[tuple[Ints, Floats, Floats]]:
-        """As `_priors`, of the DRIFTS at the first knot, and of their steps to each further one."""
-        sigma, knot = self.drift_sigmas(), np.arange(len(state.drift))
-        yield _zero_prior(self.key_of_knots, state.drift[0], sigma)
-        steps = np.column_stack([knot[:-1], knot[1:]])
-        yield _step_prior(self.key_of_knots + steps, state.drift[steps], sigma, self.shared.drift_correlation)
-
-    def walk_priors(self, state: AdjustmentState) -> Iterator[tuple[Ints, Floats, Floats]]:
-        """As `drift_priors`, of the receiver's walk."""
-        sigma, walk = self.walk_sigmas(), self.shared.walk
-        yield _zero_prior(self.key_of_walk + walk.first, state.walk_m[walk.first], sigma)
-        if len(walk.steps):
-            keys, values = self.key_of_walk + walk.steps, state.walk_m[walk.steps]
-            values = values - np.broadcast_to(self.jumped_m, (len(keys), 3))[:, None]
-            yield _step_prior(keys, values, sigma * self.jump_factors, walk.correlation)
+    def _gained(
+        self, state: AdjustmentState, trial: AdjustmentState, scales: Sequence[float], levels: Iterable[int]
+    ) -> tuple[float, float]:
+        """By how much a trial lowers the cost, and that cost, at the robust scale at which it does best."""
+        weights = self.log_weights(state)
+        costs = [[self._cost(one, scales, level, weights) for one in (state, trial)] for level in levels]
+        return max((before - after, before) for before, after in costs)
 
     def _step(
         self, state: AdjustmentState, system: LinearSystem, damping: float, *, carry: bool = False
@@ -613,7 +347,7 @@ class BundleProblem:
             carried = np.clip(system.predicted_gain(last) / last_gain, 0.0, _MOST_CARRIED) ** 2
             found = {key: step + carried * last[key] for key, step in found.items()}
         n, of_lens = self.n_frames, np.abs(found[self.key_of_lens])
-        farthest = np.max(of_lens / self.lenses.sigma[self.lenses.unknown], initial=_NONE)
+        farthest = np.max(of_lens / self.lenses.sigma[self.lenses.unknown], initial=TINY)
         share = 1.0 / np.max(of_lens / self.lenses.longest_steps(), initial=1.0)
         lens = self.lenses.after_step(state.lens, share * found[self.key_of_lens])
 
@@ -634,33 +368,16 @@ class BundleProblem:
             walk_m=state.walk_m + steps(self.key_of_walk, n),
             lens=lens,
             points=list(state.points),
-            last_step=(found, max(system.predicted_gain(found), _NONE)) if carry else None,
+            last_step=(found, max(system.predicted_gain(found), TINY)) if carry else None,
         )
         size = np.linalg.norm(np.einsum("nij,nj->ni", self._whitening(), steps(0, n)), axis=1).max() / share
         return moved, max(float(size), float(farthest)), gain
-
-
-def _zero_prior(key: int, value: Floats, sigma: Floats) -> tuple[Ints, Floats, Floats]:
-    """As `BundleProblem._priors`, of one unknown whose mean is zero."""
-    return np.array([[key]]), np.diag(1.0 / sigma)[None], (value / sigma)[None]
-
-
-def _step_prior(keys: Ints, values: Floats, sigma: Floats, correlation: Floats) -> tuple[Ints, Floats, Floats]:
-    """As `BundleProblem._priors`, of the steps of a Gauss-Markov process between keys (m, 2) with values (m, 2, d)."""
-    step = np.eye(values.shape[2]) / (sigma * np.sqrt(1.0 - correlation**2))[:, :, None]
-    rows = np.dstack([-correlation[:, :, None] * step, step])
-    return keys, rows, np.einsum("mrs,ms->mr", rows, values.reshape(len(keys), -1))
 
 
 def _find_measured(log: Flight) -> Bools:
     """(n, 6) which values of the log are measurements, and no copies of first poses."""
     replaced = [log.first_poses[name].replaced if name in log.first_poses else (False,) * 3 for name in log.priors]
     return ~np.repeat(replaced, (1, 2, 3), axis=1)
-
-
-def measure_spread(lengths: Floats) -> Floats:
-    """The factor, at least 1, by which most errors exceed their sigmas; from the lengths (n, ...) of three axes."""
-    return np.maximum(1.0, np.median(lengths, axis=0) / _USUAL_SIGMAS)
 
 
 def _adopt(state: AdjustmentState, trial: AdjustmentState) -> None:

@@ -15,13 +15,8 @@ from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.agreement import Comparison
 from pipeline.refinement.control.gcp_solver import GcpError, point_gain, triangulate
 from pipeline.refinement.control.mark_intersection import REFINED_MISS_RAD, intersect_marks
-from pipeline.refinement.flight.bundle_problem import (
-    FAR_SIGMAS,
-    ROBUST_SCALE,
-    AdjustmentState,
-    BundleProblem,
-    measure_spread,
-)
+from pipeline.refinement.flight._network import ROBUST_SCALE, AdjustmentState, measure_spread
+from pipeline.refinement.flight.bundle_problem import FAR_SIGMAS, BundleProblem
 from pipeline.refinement.flight.error_model import FlightErrors
 from pipeline.refinement.flight.self_check import Difference
 from pipeline.refinement.sparse_cholesky import Covariances

@@ -17,7 +17,8 @@ from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.poses import PoseCovariances
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
-from pipeline.refinement.flight.bundle_problem import AdjustmentState, BundleProblem
+from pipeline.refinement.flight._network import AdjustmentState
+from pipeline.refinement.flight.bundle_problem import BundleProblem
 from pipeline.refinement.flight.focal_length import TAG_SIGMA, is_determined
 from pipeline.refinement.flight.systematic_errors import BORESIGHT, DRIFTS
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem

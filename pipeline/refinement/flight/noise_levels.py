@@ -13,7 +13,8 @@ from typing import NamedTuple
 import numpy as np
 
 from pipeline.geometry.arrays import Floats, Ints
-from pipeline.refinement.flight.bundle_problem import RTK_M, AdjustmentState, BundleProblem
+from pipeline.refinement.flight._network import RTK_M, AdjustmentState
+from pipeline.refinement.flight.bundle_problem import BundleProblem
 from pipeline.refinement.flight.systematic_errors import CLOCK, DRIFTS
 from pipeline.refinement.sparse_cholesky import Covariances
 

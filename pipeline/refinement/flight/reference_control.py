@@ -29,7 +29,8 @@ from pipeline.refinement.control.reference_surface import (
 from pipeline.refinement.control.registration import fit_map
 from pipeline.refinement.control.surface_errors import fit_similarity
 from pipeline.refinement.control.surface_shift import SEARCH_M
-from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
+from pipeline.refinement.flight._network import ROBUST_SCALE, AdjustmentState
+from pipeline.refinement.flight.bundle_problem import BundleProblem
 from pipeline.refinement.flight.surface_ties import PairPoints, SurfaceTies
 from pipeline.refinement.flight.systematic_errors import POSITION
 

@@ -129,6 +129,8 @@ class SurfaceTies:
     upward: Floats  # (m, 3) from a shift of a point to its height above the plane, in sigmas
     # (m, k) derivatives of the residuals by further constant errors; see `ReferenceControl`
     by_errors: Floats = field(default_factory=lambda: np.zeros((1, 0)))
+    stated_m: float = np.nan  # For their test: the median sigma of a point that fits,
+    mean_square: float = np.nan  # and the mean square of such points, in sigmas
 
     def residuals(self, found: Triangulation, constant: Floats) -> Floats:
         """(m,) in sigmas. The last constant errors (c,) are those of `by_errors`, then the shift of the reference."""

@@ -12,7 +12,7 @@ import numpy as np
 
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import MeasuredPose
-from pipeline.georeferencing.camera_clock import LEAST_SPEED_M_S
+from pipeline.georeferencing._track_offset import LEAST_SPEED_M_S
 from pipeline.refinement.flight.systematic_errors import SystematicErrors
 
 

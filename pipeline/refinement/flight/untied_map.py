@@ -12,7 +12,8 @@ from pipeline.geometry.arrays import Floats, Ints
 from pipeline.refinement.control.agreement import Comparison, Datums, find_contradictions
 from pipeline.refinement.control.limits import LEVEL_PER_VERTICAL, MOST_SCALE_ERROR
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS
-from pipeline.refinement.flight.bundle_problem import AdjustmentState, BundleProblem
+from pipeline.refinement.flight._network import AdjustmentState
+from pipeline.refinement.flight.bundle_problem import BundleProblem
 from pipeline.refinement.flight.error_model import FlightErrors
 from pipeline.refinement.flight.reference_control import KEY, ReferenceControl
 

@@ -473,7 +473,7 @@ def test_a_progress_line_is_json_where_there_is_no_terminal(
 ) -> None:
     monkeypatch.setattr("pipeline.engine.progress.INTERVAL_S", 0.001)
     # On a busy machine, the first step could begin before the first line is due.
-    monkeypatch.setattr("stages.ingest.find_videos", lambda _: time.sleep(0.2) or [])
+    monkeypatch.setattr("pipeline.steps._recordings.find_videos", lambda _: time.sleep(0.2) or [])
     code, _, err = spoken(
         capsys, "run", small_flight / "workflow.toml", "--out", tmp_path / "run", "--jobs", "1", "--to", "ingest"
     )

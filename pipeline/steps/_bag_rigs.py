@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path, PurePath
 
 import numpy as np
@@ -12,7 +12,7 @@ import pyarrow as pa
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import IngestFacts, RigConflict, RigidMount
 from pipeline.engine.progress import say
-from pipeline.engine.stage import Context
+from pipeline.engine.work import Work
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats
@@ -33,47 +33,49 @@ from pipeline.images.image_files import RUN_IMAGES
 from pipeline.orientation._rig_checks import find_up_axis, fit_boresight, fits_other_lens
 from pipeline.orientation.oriented_tables import OrientedTables
 from pipeline.readers.bags._drivers import find_stream_driver
-from pipeline.readers.files import find_logs
 from pipeline.readers.flight_log import Nanoseconds
 from pipeline.readers.interpolation import rotations_at
 from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
-from stages.runs.settings import IngestConfig
 
 Images = Sequence[tuple[PhotoRecord, LogStamp]]
 _SAME_RIG_RAD = 2.0 * BORESIGHT_SIGMA_RAD
 
 
-def check_lenses(context: Context, sources: Sequence[LogSource], images: Images) -> tuple[list[LogSource], Images]:
+def check_lenses(
+    work: Work, sources: Sequence[LogSource], images: Images, folder: Path
+) -> tuple[list[LogSource], Images]:
     """Gives the images of each bag the lens that fits them: that of raw images, or that of rectified ones."""
-    revised, changed = list(sources), dict[str, PhotoRecord]()
+    revised = list(sources)
+    changed = dict[str, PhotoRecord]()
     for number, source in enumerate(sources):
-        log, rig = source.streams.log, source.rig
-        named = next((one for one in log.cameras if source.images and one.frame == source.images.frame), None)
+        log = source.streams.log
+        rig = source.rig
+        named = next((lens for lens in log.cameras if source.images and lens.frame == source.images.frame), None)
         if not (rig and named and named.other) or rig.comes_from("lens", RigOrigin.FILE):
             continue
-        own = _select(images, number)
-        files = [context.output_path("images") / record.location.removeprefix(RUN_IMAGES) for record, _ in own]
-        if own and fits_other_lens(files, _find_poses(source.streams, own), named.camera, named.other.camera):
+        taken = _select(images, number)
+        files = [folder / record.location.removeprefix(RUN_IMAGES) for record, _ in taken]
+        if taken and fits_other_lens(files, _find_poses(source.streams, taken), named.camera, named.other.camera):
             lens = find_calibration(replace(log, cameras=(named.other,)), "")
-            for (record, _), file in zip(own, files, strict=True):
+            for (record, _), file in zip(taken, files, strict=True):
                 again = read_photo(str(file), lens)
                 others = (note for note in record.notes if not (record.camera and note == record.camera.note))
                 changed[record.location] = replace(
                     record, camera=again.camera, notes=(*dict.fromkeys([*others, *again.notes]),)
                 )
             revised[number] = replace(source, rig=rig.with_value("lens", named.other.stream, RigOrigin.PHOTOS))
-            context.warn(
+            work.warn(
                 f"{log.location}: the images fit {named.other.stream}, whether their topic is called rectified or not"
             )
-    return revised, [(changed.get(one.location, one), stamp) for one, stamp in images]
+    return revised, [(changed.get(record.location, record), stamp) for record, stamp in images]
 
 
-def check_up_axes(context: Context, sources: Sequence[LogSource], images: Images) -> list[LogSource]:
+def check_up_axes(work: Work, sources: Sequence[LogSource], images: Images) -> list[LogSource]:
     """Turns local poses upright if vehicle and cameras show that y points up."""
-    return [_check_up_axis(context, source, _select(images, number)) for number, source in enumerate(sources)]
+    return [_check_up_axis(work, source, _select(images, number)) for number, source in enumerate(sources)]
 
 
-def _check_up_axis(context: Context, source: LogSource, images: Images) -> LogSource:
+def _check_up_axis(work: Work, source: LogSource, images: Images) -> LogSource:
     rig = source.rig
     streams = source.streams
     if not (rig and streams.local and images and rig.comes_from("up axis", RigOrigin.CONVENTION)):
@@ -92,7 +94,7 @@ def _check_up_axis(context: Context, source: LogSource, images: Images) -> LogSo
             rig = replace(rig, conflicts=[*rig.conflicts, RigConflict(text=text)])
     if axis == "z":
         return replace(source, rig=rig)
-    context.warn(
+    work.warn(
         f"{streams.log.location}: the rig is upright if y points up, so the map has (x, -z, y) of the poses. "
         "To keep their axes: --set ingest.up_axis=z"
     )
@@ -104,29 +106,31 @@ def _list_times(streams: LogStreams, images: Images) -> Nanoseconds:
 
 
 def estimate_mounts(
-    context: Context, sources: Sequence[LogSource], images: Images, oriented: OrientedTables
+    work: Work, sources: Sequence[LogSource], images: Images, oriented: OrientedTables
 ) -> list[LogSource] | None:
-    """The sources with the boresights that the photos show; None if no local poses need one.
+    """The sources with the boresights that the photos show; None if no local poses need record.
 
     With GNSS, the attitudes from the photos are better than the logged ones, and stay.
     """
     frames = oriented.tables["frames"]
     replaced = {name for name, verdict in oriented.verdicts.items() if verdict.yaw}
-    names, locations = frames["frame_id"].to_pylist(), frames["image"].to_pylist()
+    names = frames["frame_id"].to_pylist()
+    locations = frames["image"].to_pylist()
     row_of = {location: row for row, location in enumerate(locations) if names[row] in replaced}
     revised = list(sources)
     estimated: list[Floats] = []
     for number, source in enumerate(sources):
-        streams, every = source.streams, _select(images, number)
-        own = [one for one in every if one[0].location in row_of]
-        if not (source.rig and streams.track) or streams.gimbal or 2 * len(own) <= len(every):
+        streams = source.streams
+        every = _select(images, number)
+        taken = [(record, stamp) for record, stamp in every if record.location in row_of]
+        if not (source.rig and streams.track) or streams.gimbal or 2 * len(taken) <= len(every):
             continue
-        some = frames.take([row_of[record.location] for record, _ in own])
-        seen = rotation_from_quaternion(numpy_columns(some, ("qw", "qx", "qy", "qz")))
-        ahead = _find_poses(replace(streams, body_from_camera=np.eye(3)), own).rotation
+        rows = frames.take([row_of[record.location] for record, _ in taken])
+        seen = rotation_from_quaternion(numpy_columns(rows, ("qw", "qx", "qy", "qz")))
+        ahead = _find_poses(replace(streams, body_from_camera=np.eye(3)), taken).rotation
         if (mount := fit_boresight(ahead @ FRD_FROM_RDF.T, seen @ FRD_FROM_RDF.T)) is None:
             continue
-        # The adjustment has one correction for all bags, so those of one rig must start from one mount.
+        # The adjustment has record correction for all bags, so those of record rig must start from record mount.
         mount = next((other for other in estimated if np.allclose(other, mount, atol=_SAME_RIG_RAD)), mount)
         rig = source.rig.with_value("boresight", describe_boresight(mount), RigOrigin.PHOTOS)
         if streams.local is None:
@@ -134,8 +138,8 @@ def estimate_mounts(
             say(f"note: the photos show the boresight of the camera: --set 'ingest.mount={{{angles}}}'")
             continue
         if streams.body_from_camera is not None:
-            context.warn(f"{streams.log.location}: the given boresight does not fit the photos, and is not used")
-        sigmas_deg = numpy_columns(some, ("sigma_yaw_deg", "sigma_pitch_deg", "sigma_roll_deg"))
+            work.warn(f"{streams.log.location}: the given boresight does not fit the photos, and is not used")
+        sigmas_deg = numpy_columns(rows, ("sigma_yaw_deg", "sigma_pitch_deg", "sigma_roll_deg"))
         sigma_rad = max(BORESIGHT_SIGMA_RAD, float(np.radians(np.median(sigmas_deg.max(axis=1)))))
         streams = replace(
             streams, body_from_camera=mount, offsets=replace(streams.offsets, boresight_sigma_rad=sigma_rad)
@@ -152,14 +156,15 @@ def _select(images: Images, number: int) -> Images:
 def _find_poses(streams: LogStreams, images: Images) -> CameraPose:
     if streams.track is None:
         return CameraPose(np.full((len(images), 3, 3), np.nan), np.full((len(images), 3), np.nan))
-    found = camera_poses(streams, _list_times(streams, images))
-    return CameraPose(found.rotation, found.centre_m)
+    poses = camera_poses(streams, _list_times(streams, images))
+    return CameraPose(poses.rotation, poses.centre_m)
 
 
 def count_references(sources: Sequence[LogSource], depth_folder: Path) -> IngestFacts:
     """What the bags offer for a score."""
-    returns = sum(one.rig.lidar.points for one in sources if one.rig and one.rig.lidar and one.streams.track)
-    facts, count = IngestFacts(sweep_points=returns), len([*depth_folder.glob("*")])
+    returns = sum(bag.rig.lidar.points for bag in sources if bag.rig and bag.rig.lidar and bag.streams.track)
+    facts = IngestFacts(sweep_points=returns)
+    count = len([*depth_folder.glob("*")])
     return facts | IngestFacts(depth_images=count) if count else facts
 
 
@@ -180,41 +185,53 @@ def keep_rigs(sources: Sequence[LogSource]) -> IngestFacts:
             mounts.append(RigidMount(angles_deg=angles_deg, lever_arm_m=lever_m, delay_s=streams.offsets.delay_s))
     is_estimated = any(source.streams.offsets.boresight_sigma_rad for source in sources)
     if is_estimated and any(mount != mounts[0] for mount in mounts):
-        conflicts.append(RigConflict(text="the bags have different mounts, but share one estimate of it"))
+        conflicts.append(RigConflict(text="the bags have different mounts, but share record estimate of it"))
     facts = {"rigs": rows, "rig_conflicts": conflicts, "rigid_mount": mounts[0] if mounts else None}
     return IngestFacts.of({name: value for name, value in facts.items() if value})
 
 
+@dataclass(frozen=True, slots=True)
+class SweepSettings:
+    """How the LiDAR is mounted, and where its sweeps are poses and planned."""
+
+    bags: Sequence[str]
+    folder: Path
+    mount: Mount | None
+    clock_offset_s: float
+
+
 def write_sweep_plans(
-    config: IngestConfig,
-    context: Context,
+    work: Work,
     sources: Sequence[LogSource],
     images: Images,
     frames: pa.Table,
     origin: EnuFrame | None,
-    mount: Mount | None,
+    sweeps: SweepSettings,
 ) -> IngestFacts:
     """Writes what `score` needs to place the sweeps of each bag."""
-    frames, returns = frames.filter(frames["usable"]), 0
+    frames = frames.filter(frames["usable"])
+    returns = 0
     frame_of = dict(zip(frames["image"].to_pylist(), frames["frame_id"].to_pylist(), strict=True))
     for number, source in enumerate(sources):
         times_ns = {
-            frame_of[one.location]: at.log_ns for one, at in _select(images, number) if one.location in frame_of
+            frame_of[record.location]: at.log_ns
+            for record, at in _select(images, number)
+            if record.location in frame_of
         }
         if not (source.rig and (lidar := source.rig.lidar) and source.images and source.streams.track and times_ns):
             continue
         try:
             plan = plan_sweeps(
-                source.streams, lidar, source.images.frame, times_ns, mount, origin, config.lidar_clock_offset_s
+                source.streams, lidar, source.images.frame, times_ns, sweeps.mount, origin, sweeps.clock_offset_s
             )
         except MissingInformationError as error:
             # The points do not need the sweeps. Without them, `score` reports that it has no reference.
-            context.warn(f"LiDAR scans of {lidar.stream} are skipped: {error.message}. What to do: {error.hint}")
+            work.warn(f"LiDAR scans of {lidar.stream} are skipped: {error.message}. What to do: {error.hint}")
             continue
         # The photos' heights may have been converted to the ellipsoid.
         geoid_m = np.array([0.0, 0.0, np.median(np.nan_to_num(numpy_column(frames, "geoid_m")))])
-        files = [find_logs(config.bags).index(name) for name in (source.streams.log.location, *source.more)]
+        files = [sweeps.bags.index(name) for name in (source.streams.log.location, *source.more)]
         plan = replace(plan, position_m=plan.position_m + geoid_m, files=files)
-        plan.save(context.output_path("sweeps") / f"bag-{number:02d}.npz")
+        plan.save(sweeps.folder / f"bag-{number:02d}.npz")
         returns += lidar.points
     return IngestFacts(sweep_points=returns)

@@ -5,8 +5,10 @@ Ingest does this, so that the later stages see an ordinary flight. Refine then a
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import asdict, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
+from functools import partial
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -21,7 +23,6 @@ from pipeline.engine.facts import (
     PlacedBy,
     require,
 )
-from pipeline.engine.stage import Context
 from pipeline.flight import FirstPose, numpy_columns
 from pipeline.geodesy.enu import EARTH, is_engineering
 from pipeline.geodesy.map_datum import MapDatum, frame_at, with_map_datum
@@ -42,41 +43,61 @@ from pipeline.orientation.placement import Similarity
 from pipeline.orientation.survey_placement import TooFewPointsError, fit_survey, too_few_points_error
 from pipeline.readers.text.control_points import load_control_points
 from pipeline.readers.text.known_lengths import surveyed_list
+from pipeline.refinement.control._length_lists import load_marked_lengths, read_length_lists
 from pipeline.refinement.control.agreement import SAME_DATUMS, Comparison, Datums, find_contradictions
 from pipeline.refinement.control.datum_shift import refuse_other_place
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS
 from pipeline.refinement.control.mark_intersection import FIRST_MISS_RAD
-from stages.runs.length_inputs import load_marked_lengths, read_length_lists
 
 _Tables = Mapping[str, pa.Table]
 # After a turn with a smaller cosine, the height above the ground of the model means nothing.
 _SAME_VERTICAL = 0.95
 
 
-def check_placing_files(context: Context) -> None:
+@dataclass(frozen=True, slots=True)
+class KnownSite:
+    """Settings of later stages that only some flights need. Each is a function, so the caller learns which did."""
+
+    control_points: Callable[[], str | None] = lambda: None
+    control_height_datum: Callable[[], str | None] = lambda: None
+    distances: Callable[[], str | Sequence[Any] | None] = lambda: None
+    above_ground_m: Callable[[], float | str] = lambda: "auto"
+
+    @classmethod
+    def from_settings(cls, setting: Callable[[str], Any]) -> KnownSite:
+        """From a function that knows each setting by its key."""
+        return cls(
+            control_points=partial(setting, "refine.control_points"),
+            control_height_datum=partial(setting, "refine.control_height_datum"),
+            distances=partial(setting, "refine.distances"),
+            above_ground_m=partial(setting, "pair.above_ground_m"),
+        )
+
+
+def check_placing_files(site: KnownSite) -> None:
     """Reads the lists that will place the photos, so that their errors come before the orientation."""
-    if named := surveyed_list(context.setting("refine.control_points")):
+    if named := surveyed_list(site.control_points()):
         load_control_points(named)
-    elif distances := context.setting("refine.distances"):
-        read_length_lists(distances, context.setting("refine.control_points"))
+    elif distances := site.distances():
+        read_length_lists(distances, site.control_points())
 
 
 def place_model(
-    context: Context, tables: _Tables, facts: IngestFacts, geoid: float | str | None
+    site: KnownSite, tables: _Tables, facts: IngestFacts, geoid: float | str | None
 ) -> tuple[_Tables, IngestFacts]:
     """The tables and facts of an orientation with a `placement`, moved to the control points or scaled to lengths."""
-    if named := surveyed_list(context.setting("refine.control_points")):
+    if named := surveyed_list(site.control_points()):
         try:
-            return _place_by_control(context, tables, facts, named, geoid)
+            return _place_by_control(site, tables, facts, named, geoid)
         except TooFewPointsError:
             # With positions, refine takes the shift that a single point gives.
             if facts.origin is None:
                 raise
-    if facts.has_unit or not (distances := context.setting("refine.distances")):
+    if facts.has_unit or not (distances := site.distances()):
         return tables, facts
     model = load_model(tables)
     cameras = {name: pose.camera for name, pose in model.items()}
-    marked, _ = load_marked_lengths(distances, context.setting("refine.control_points"), tables["frames"], cameras)
+    marked, _ = load_marked_lengths(distances, site.control_points(), tables["frames"], cameras)
     scale, sigma = marked.measure(model, cameras, FIRST_MISS_RAD).fit_scale()
     moved = Similarity(scale, np.eye(3), np.zeros(3))
     placement = require(facts.placement) | ModelPlacement(by=PlacedBy.DISTANCES, scale_sigma=round(sigma, 5))
@@ -85,13 +106,16 @@ def place_model(
 
 
 def _place_by_control(
-    context: Context, tables: _Tables, logged: IngestFacts, named: str, geoid: float | str | None
+    site: KnownSite, tables: _Tables, logged: IngestFacts, named: str, geoid: float | str | None
 ) -> tuple[_Tables, IngestFacts]:
-    listed, model, before = load_control_points(named), load_model(tables), require(logged.placement)
-    facts, is_site = logged, is_engineering(listed.crs)
+    listed = load_control_points(named)
+    model = load_model(tables)
+    before = require(logged.placement)
+    facts = logged
+    is_site = is_engineering(listed.crs)
     if all(is_checkpoint(point.name) for point in listed.points):
         raise too_few_points_error(named, "only checkpoints")
-    stated = context.setting("refine.control_height_datum")
+    stated = site.control_height_datum()
     if is_site:
         datum = MapDatum(CONTROL, CONTROL).to_record() if logged.origin else None
         places = site_coordinates_m(listed, stated)
@@ -122,7 +146,8 @@ def _place_by_control(
     if logged.origin:
         same_heights = MapDatum.from_facts(logged).frame_heights == require(datum).frame_heights
         placement |= _compare_with_log(tables["frames"], model, moved, before, named, same_heights=same_heights)
-    origin, heights = frame_at(facts.origin) if facts.origin else None, datum.frame_heights if datum else LOCAL
+    origin = frame_at(facts.origin) if facts.origin else None
+    heights = datum.frame_heights if datum else LOCAL
     moved_tables = move_tables(tables, model, moved, origin, heights, fit.noise_m[[0, 0, 1]])
     return moved_tables, facts | IngestFacts(placement=placement)
 
@@ -133,7 +158,8 @@ def _middle(model: Mapping[str, FirstPose]) -> Floats:
 
 def _keep_place(site_from_model: Similarity, model: Mapping[str, FirstPose], origin_m: float) -> Similarity:
     """Scale, tilt and height from a site grid; heading and level place stay, since only the positions show them."""
-    turn, middle = site_from_model.rotation, _middle(model)
+    turn = site_from_model.rotation
+    middle = _middle(model)
     heading = np.arctan2(turn[1, 0] - turn[0, 1], turn[0, 0] + turn[1, 1])
     moved = replace(site_from_model, rotation=rotation_from_vector(np.array([0.0, 0.0, -heading])) @ turn)
     wanted = np.append(middle[:2], site_from_model.points(middle)[2] - origin_m)
@@ -150,7 +176,8 @@ def _compare_with_log(
     same_heights: bool,
 ) -> ModelPlacement:
     """How far the control points move a model from its positions, and what their noise does not explain."""
-    usable, shift_m = frames.filter(frames["usable"]), moved.points(_middle(model)) - _middle(model)
+    usable = frames.filter(frames["usable"])
+    shift_m = moved.points(_middle(model)) - _middle(model)
     total, own = (
         numpy_columns(usable, tuple(f"{prefix}sigma_{axis}_m" for axis in ("east", "north", "up")))
         for prefix in ("", "own_")
@@ -158,11 +185,13 @@ def _compare_with_log(
     sigma_m = np.sqrt(np.median(total**2 - own**2, axis=0))
     refuse_other_place(shift_m, sigma_m, where)
     datums = SAME_DATUMS if same_heights else Datums(frozenset({Cause.DATUM}))
-    found = find_contradictions(Comparison.of_shift(shift_m, sigma_m), datums)
+    contradictions = find_contradictions(Comparison.of_shift(shift_m, sigma_m), datums)
     if abs(np.log(moved.scale)) > MISTAKE_SIGMAS * max(before.scale_sigma, FIRST_MISS_RAD):
-        found.append(Contradiction(cause=Cause.SCALE, moved_m=[0.0] * 3, ratio=round(moved.scale, 4)))
+        contradictions.append(Contradiction(cause=Cause.SCALE, moved_m=[0.0] * 3, ratio=round(moved.scale, 4)))
     shift = np.round(shift_m, 3).tolist()
-    return ModelPlacement(by=PlacedBy.CONTROL_POINTS, shift_m=shift, contradicts_log=bool(found), contradictions=found)
+    return ModelPlacement(
+        by=PlacedBy.CONTROL_POINTS, shift_m=shift, contradicts_log=bool(contradictions), contradictions=contradictions
+    )
 
 
 def _move_scene(scene: MeasuredScene | None, moved: Similarity) -> MeasuredScene | None:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 import numpy as np
 
 from pipeline.engine.errors import UsageError
-from pipeline.engine.facts import NO_FIT, Estimate, MapRegistration, ScoreFacts, require
+from pipeline.engine.facts import NO_FIT, Estimate, IngestFacts, MapRegistration, ScoreFacts, require
 from pipeline.engine.findings import LEAST_SCORED
-from pipeline.engine.stage import Context
 from pipeline.evaluation._relative_errors import PredictedParts
 from pipeline.evaluation.checkpoints import ReferenceShift, shift_reference
 from pipeline.evaluation.cloud_comparison import CloudScoring, FusedPointIndex
@@ -25,7 +25,6 @@ from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
 from pipeline.points.geoparquet import PointDataset
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS, ReferenceSurface, is_held_out
 from pipeline.refinement.control.registration import UP, Registration, find_own_covariances, register_map, register_part
-from stages.runs.loading import load_map_facts
 
 # More points do not register a map any better: their neighbours have the same errors.
 _MOST_POINTS = 12_000
@@ -61,12 +60,12 @@ class RegisteredMap:
                 "E-SCORE-10", "score.find_shift needs the points of a flight with GNSS positions",
                 where="score.find_shift", hint="run `epitransfer fuse RUN` first, or --set score.find_shift=false",
             )  # fmt: skip
-        found = (self.fit.shift_m, self.fit.shift_covariance) if self.fit else None
-        return shift_reference(found, self.spacing_m)
+        shift = (self.fit.shift_m, self.fit.shift_covariance) if self.fit else None
+        return shift_reference(shift, self.spacing_m)
 
 
-def register_run(
-    context: Context,
+def register_points(
+    folder: Path,
     reference: LidarReference | DepthImages,
     survey: LidarSurvey | None,
     views: Sequence[FrameView],
@@ -77,7 +76,7 @@ def register_run(
     if survey is None or not survey.from_above or isinstance(reference, DepthImages):
         return RegisteredMap(leave_unregistered(_NOT_FROM_ABOVE))
     rough = _measure_rough_height(reference, views)
-    if not (folder := context.input_path("points")).exists():
+    if not folder.exists():
         return RegisteredMap(leave_unregistered(_NO_POINTS), above_m=rough)
     centre_of = {view.frame_id: view.pose.centre for view in views}
     centres = np.array([*centre_of.values()])
@@ -151,8 +150,17 @@ def _measure_rough_height(reference: LidarReference, views: Sequence[FrameView])
     return Estimate(value=middle_m, sigma=SIGMA_PER_MAD * float(np.median(np.abs(above_m - middle_m))))
 
 
+@dataclass(frozen=True, slots=True)
+class DeliveredMap:
+    """The points of a run, and their datum."""
+
+    points: Path  # the folder; a run may have none yet
+    facts: IngestFacts  # with the datum of the map
+    stated_height_datum: str = "auto"
+
+
 def join_heights(
-    context: Context,
+    delivered: DeliveredMap,
     registered: RegisteredMap,
     reference: LidarReference,
     survey: LidarSurvey,
@@ -162,13 +170,14 @@ def join_heights(
     """By how much the tiles are raised before the score, and why: their zero is not known, or is plainly wrong."""
     if (above := registered.above_m) is None or reference.area is None:
         return ScoreFacts()
-    facts = load_map_facts(context)
+    facts = delivered.facts
     gap_m = above.value - (float(shift.translation_m[UP]) if shift else 0.0)
     if survey.keeps_heights and not survey.has_map_heights:
-        frame, heights = require(survey.frame), MapDatum.from_facts(facts).heights
+        frame = require(survey.frame)
+        heights = MapDatum.from_facts(facts).heights
         to_map = output_transform("auto", frame, survey.height_datum, survey.geoid, source_datum=heights)
-        if (folder := context.input_path("points")).exists():
-            to_map = CrsTransform(PointDataset(folder).crs, frame, survey.height_datum, survey.geoid)
+        if delivered.points.exists():
+            to_map = CrsTransform(PointDataset(delivered.points).crs, frame, survey.height_datum, survey.geoid)
         origin_m = MetricTransform(to_map).crs_from_enu(np.zeros(3))[UP]
         zero = Estimate(value=frame.height_m - origin_m - above.value, sigma=above.sigma)
         errors = registered.errors | MapRegistration(up_m=None)
@@ -176,5 +185,5 @@ def join_heights(
     sigma_m = float(np.sqrt(np.median([view.covariance[5, 5] for view in views]) + above.sigma**2))
     if not hides_errors(gap_m, sigma_m, reference.area.distance_m):
         return ScoreFacts()
-    cause = explain_gap(gap_m, survey, None if facts.map_datum or shift else context.setting("ingest.height_datum"))
+    cause = explain_gap(gap_m, survey, None if facts.map_datum or shift else delivered.stated_height_datum)
     return ScoreFacts(height_removed_m=gap_m, height_gap_cause=cause)

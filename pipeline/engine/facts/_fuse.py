@@ -1,0 +1,57 @@
+"""The facts of `fuse`."""
+
+from __future__ import annotations
+
+from pipeline.engine.facts._ingest import Conversion, RecordedDatum
+from pipeline.engine.facts._records import Facts, StageFacts
+
+
+class PointFacts(StageFacts):
+    """What the coordinates of points refer to."""
+
+    # The points keep this datum, even if refine runs again with other control points.
+    map_datum: RecordedDatum | None = None
+    crs: str | None = None  # its name
+    heights: str | None = None  # how they were converted
+    conversion: Conversion | None = None
+
+
+class LoosePiece(Facts):
+    """The ground of the photos that the rest of a map hardly holds."""
+
+    photos: list[str]
+    share: float  # of the points
+    sigma_m: float  # their median `sigma_shape_m`
+
+
+class MapAccuracy(Facts):
+    """The predicted errors of a map; see `summarize_errors`."""
+
+    local_m: float | None = None
+    shape_m: float | None = None
+    within_m: float
+    worst_m: float | None = None  # two sigmas, unlike the others
+    shared_m: float
+    horizontal_m: float | None = None
+    worst_share: float
+    loose: LoosePiece | None = None
+    scale: float | None = None  # as a share
+    depth: float | None = None  # of the median depth along its ray, as a share
+
+
+class FuseFacts(PointFacts):
+    """The sparse points. The numbers are those of `FusionCounts`."""
+
+    stage = "fuse"
+
+    observations: int = 0
+    disagreeing: int = 0
+    contradictory: int = 0
+    isolated: int = 0
+    looked_through: int = 0
+    seen_too_seldom: int = 0
+    thinned: int = 0
+    drifting: int = 0
+    near_m: float | None = None  # as in `DepthFacts`; the rasters end there
+    tile_m: int | None = None
+    accuracy: MapAccuracy | None = None

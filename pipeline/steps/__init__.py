@@ -1,0 +1,1 @@
+"""The method in seven steps. Each is one function from typed inputs to one result, and needs no run folder."""

@@ -1,0 +1,220 @@
+"""Step 5: the depth of every match by epipolar transfer. The formula is in `pipeline.geometry.transfer`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import chain, compress
+from pathlib import Path
+from typing import Literal
+
+import numpy as np
+import pyarrow as pa
+
+from pipeline.depth._completion.corners import list_tracked_corners
+from pipeline.depth._completion.far_depths import measure_farthest
+from pipeline.depth._completion.options import COMPLETION_OPTIONS
+from pipeline.depth._completion.search import SearchPlan
+from pipeline.depth._completion.views import label_places, list_candidates
+from pipeline.depth.estimation import DepthLimits, VirtualBaseline, count_hinged_photos, measure_parts
+from pipeline.depth.refusals import explain_no_depths
+from pipeline.depth.strips import measure_beside_share, measure_distances
+from pipeline.depth.tables import DepthInputs, estimate_frames, survey_depths
+from pipeline.engine._datasets import map_to_dataset
+from pipeline.engine.facts import DepthFacts, MatchFacts, PairFacts, RefineFacts, require
+from pipeline.engine.run_folder import finished_file
+from pipeline.engine.tables import count_rows, parquet_files, write_table
+from pipeline.engine.work import Work
+from pipeline.flight import Flight, frames_of_pairs, numpy_column, relative_poses_from_table
+from pipeline.geometry.transfer import VirtualView
+from pipeline.images.cache import WORKING_PX, ensure_working_copy
+from pipeline.images.image_files import ImageFile
+from pipeline.pairing import two_digits
+from pipeline.refinement.pair.refined_pair import FLIGHT
+
+_PHOTO_SHARD = 32
+# Rounding to two digits takes at most this factor away.
+_ROUNDING_ROOM = 1.05
+
+
+@dataclass(frozen=True, slots=True)
+class OrientedMatches:
+    """The matches of a flight, with its refined poses."""
+
+    flight: Flight  # with pairs, images and the covariances of its poses
+    relative_poses: pa.Table
+    matches: Path  # the folder of this dataset
+    features: Path  # likewise
+    n_photos: int  # also those that are not usable
+    paired: PairFacts
+    matched: MatchFacts
+    refined: RefineFacts
+
+
+@dataclass(frozen=True, slots=True)
+class TransferOptions:
+    """The settings of `[depth]`."""
+
+    methods: Sequence[str] = ("epitransfer", "dlt")
+    virtual_view: str = "adaptive"
+    virtual_baseline_m: VirtualBaseline = "auto"
+    max_relative_sigma: float = 0.25
+    max_range_m: float | Literal["auto"] = "auto"
+    max_miss_sigmas: float = 4.0
+
+
+@dataclass(frozen=True, slots=True)
+class DepthFolders:
+    """Where the two datasets are written."""
+
+    depths: Path
+    further_depths: Path
+
+
+@dataclass(frozen=True, slots=True)
+class EstimatedDepths:
+    """What they hold, of the first method."""
+
+    n_kept: int
+    rejected: Mapping[str, int]  # by reason
+    n_further: int
+    missing_photos: Sequence[str]
+    facts: DepthFacts
+
+
+def transfer_depths(
+    inputs: OrientedMatches, options: TransferOptions, folders: DepthFolders, work: Work
+) -> EstimatedDepths:
+    """Epipolar transfer with error propagation, then a check of each depth in further photos."""
+    adjusted = _list_adjusted_frames(inputs)
+    readable = _select_readable(inputs.flight, adjusted, work)
+    plan = _plan_transfer(inputs, options, readable, work.cache)
+
+    files = parquet_files(inputs.matches)
+    common_scale, usual_depth = survey_depths(plan, files)
+    plan = replace(plan, limits=replace(plan.limits, common=common_scale))
+    folders.further_depths.mkdir(parents=True, exist_ok=True)
+    transfer = partial(_estimate_shard, folders.further_depths)
+    map_to_dataset(
+        work, folders.depths, "depths", transfer, plan.split(files), shard=1, label="shards", total=len(files)
+    )
+
+    n_kept, rejected = _count_depths(folders.depths, options.methods[0])
+    if not n_kept:
+        raise explain_no_depths(rejected, usual_depth, plan.limits, is_adjusted=plan.cross_checked)
+    facts = _measure_coverage(inputs, folders.depths, options.methods[0]) | _measure_range(folders.depths, plan)
+    return EstimatedDepths(
+        n_kept=n_kept,
+        rejected=rejected,
+        n_further=count_rows(folders.further_depths, ("kept",))[True,],
+        missing_photos=sorted(set(adjusted) - set(readable)),
+        facts=facts | DepthFacts(scale_sigma=round(common_scale.sigma, 6)),
+    )
+
+
+def _list_adjusted_frames(inputs: OrientedMatches) -> Sequence[str]:
+    """Those that were adjusted together, and so can check each other's depths."""
+    pairs = inputs.relative_poses
+    is_adjusted = (numpy_column(pairs, "mode") == FLIGHT) & np.isfinite(numpy_column(pairs, "median_after_px"))
+    return frames_of_pairs(inputs.flight.pairs[name] for name in numpy_column(pairs, "pair_id")[is_adjusted])
+
+
+def _select_readable(flight: Flight, frames: Sequence[str], work: Work) -> list[str]:
+    if not frames:
+        return []
+    images = [flight.images[name] for name in frames]
+    is_there = work.map(partial(_find_readable, work.cache), images, shard=_PHOTO_SHARD, label="photos")
+    return list(compress(frames, chain.from_iterable(is_there)))
+
+
+def _find_readable(cache: Path, images: Sequence[ImageFile]) -> list[bool]:
+    return [ensure_working_copy(image, cache) for image in images]
+
+
+def _plan_transfer(
+    inputs: OrientedMatches, options: TransferOptions, readable: Sequence[str], cache: Path
+) -> DepthInputs:
+    pairs = inputs.relative_poses
+    errors_px = dict(zip(numpy_column(pairs, "pair_id"), numpy_column(pairs, "median_after_px"), strict=True))
+    range_m = require(inputs.paired.distances).farthest_m if options.max_range_m == "auto" else options.max_range_m
+    search = None
+    if FLIGHT in numpy_column(pairs, "mode"):
+        search = _plan_search(inputs, readable, range_m, cache)
+        if options.max_range_m == "auto":
+            range_m *= search.options.far_reach
+    return DepthInputs(
+        methods=options.methods,
+        view=VirtualView(options.virtual_view),
+        virtual_baseline_m=options.virtual_baseline_m,
+        limits=DepthLimits(options.max_relative_sigma, range_m, options.max_miss_sigmas),
+        flight=inputs.flight,
+        lenses=inputs.flight.lenses(),
+        poses=relative_poses_from_table(pairs),
+        median_epipolar_error_px=errors_px,
+        cross_checked=search is not None,
+        search=search,
+    )
+
+
+def _plan_search(inputs: OrientedMatches, frames: Sequence[str], near_m: float, cache: Path) -> SearchPlan:
+    """In which of these frames each corner is sought again."""
+    places = label_places(inputs.flight)
+    return SearchPlan(
+        candidates=list_candidates(inputs.flight, frames, places, COMPLETION_OPTIONS),
+        places=places,
+        tracked=list_tracked_corners(parquet_files(inputs.features)),
+        matching_px=inputs.matched.matching_px or WORKING_PX,
+        cache=cache,
+        near_m=near_m,
+        options=COMPLETION_OPTIONS,
+    )
+
+
+def _estimate_shard(further_folder: Path, shard: Sequence[tuple[list[Path], DepthInputs]]) -> pa.Table:
+    """A part of `depths`. That of `further_depths` is written first, so an interrupted run has both."""
+    ((files, inputs),) = shard
+    depths, further = estimate_frames(files, inputs)
+    with finished_file(further_folder / files[0].name, further_folder.parent / "unfinished") as temporary:
+        write_table(temporary, further)
+    return depths
+
+
+def _count_depths(depths: Path, method: str) -> tuple[int, dict[str, int]]:
+    """The kept ones, and the others by their reason."""
+    counts = count_rows(depths, ("method", "reason", "kept"))
+    n_kept = sum(count for (name, _, is_kept), count in counts.items() if name == method and is_kept)
+    return n_kept, {
+        reason: count for (name, reason, is_kept), count in counts.items() if name == method and not is_kept
+    }
+
+
+def _measure_range(depths: Path, plan: DepthInputs) -> DepthFacts:
+    """The usual or given range, or that of the farthest kept depth beyond it."""
+    if plan.search is None:
+        return DepthFacts(range_m=plan.limits.max_range_m)
+    farthest_m = measure_farthest(depths, plan.flight.cameras)
+    if farthest_m <= plan.search.near_m:
+        return DepthFacts(range_m=plan.search.near_m)
+    return DepthFacts(range_m=two_digits(_ROUNDING_ROOM * farthest_m), near_m=plan.search.near_m)
+
+
+def _measure_coverage(inputs: OrientedMatches, depths: Path, method: str) -> DepthFacts:
+    """How much of the flight became a map, how its photos lie, and the image size that residuals refer to."""
+    flight = inputs.flight
+    counts = count_rows(depths, ("pair_id", "method", "kept"))
+    kept = {(pair.ref, pair.src): counts[name, method, True] for name, pair in flight.pairs.items()}
+    joints = inputs.refined.joints
+    parts = measure_parts(kept, joints)
+    distances_m = measure_distances(depths, method)
+    cameras = [flight.cameras[pair.src] for pair in flight.pairs.values()]
+    long_side_px = int(np.median([max(camera.width, camera.height) for camera in cameras]))
+    return DepthFacts(
+        photos=inputs.n_photos,
+        mapped=sum(parts),
+        parts=parts,
+        hinged=count_hinged_photos(kept, joints),
+        long_side_px=long_side_px,
+        distance_m=round(float(np.median([*distances_m.values()])), 3),
+        beside_share=round(measure_beside_share(flight, kept, distances_m, joints), 3),
+    )

@@ -1,0 +1,115 @@
+"""Step 6: merges the depths of all pairs into georeferenced points, each with its covariance."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+
+from pipeline.depth._completion.views import label_places
+from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.facts import Conversion, DepthFacts, FuseFacts, MapAccuracy
+from pipeline.engine.flight_label import FlightLabel
+from pipeline.engine.progress import pluralize
+from pipeline.engine.tables import distinct_texts, parquet_files
+from pipeline.engine.work import Work
+from pipeline.flight import Flight, pair_poses_from_table
+from pipeline.fusion._error_parts import label_datum, predict_depth_error, summarize_errors
+from pipeline.fusion.depth_observations import DepthObservations
+from pipeline.fusion.flight_fusion import FusionFolders, fuse_depths
+from pipeline.fusion.map_accuracy import summarize_accuracy
+from pipeline.fusion.observations import FusionInputs
+from pipeline.fusion.tile_fusion import FusionCounts, FusionLimits
+from pipeline.geodesy.conversion_record import record_conversion
+from pipeline.geodesy.crs import CrsTransform, FrameTransform, MetricTransform
+from pipeline.points.geoparquet import PointDataset
+from pipeline.points.stac import TileFile, build_stac_item
+
+
+@dataclass(frozen=True, slots=True)
+class FuseInputs:
+    """The depths of a flight, and its place on earth."""
+
+    flight: Flight  # with pairs, images and the covariances of its poses
+    relative_poses: pa.Table
+    depths: Path  # the folder of this dataset, as the next two
+    further_depths: Path
+    features: Path
+    depth_facts: DepthFacts
+    crs_from_enu: FrameTransform
+    method: str = "epitransfer"  # whose depths are fused
+    label: FlightLabel | None = None  # where the points come from
+
+
+@dataclass(frozen=True, slots=True)
+class FusedPoints:
+    """The written tiles."""
+
+    tiles: Sequence[TileFile]
+    counts: FusionCounts
+    stac_item: Mapping[str, Any]
+    facts: FuseFacts
+
+
+def fuse_points(inputs: FuseInputs, limits: FusionLimits, folders: FusionFolders, work: Work) -> FusedPoints:
+    """Back-projection, a weighted mean for each track, outlier removal, and the accuracy of the whole map."""
+    scene = _georeference(inputs, work.cache)
+    for folder in (folders.points, folders.observations):
+        folder.mkdir(parents=True, exist_ok=True)
+    tiles, counts, sample = fuse_depths(scene, parquet_files(inputs.depths), limits, folders, work)
+    if not any(tile.rows for tile in tiles):
+        raise _explain_no_points(counts, limits)
+    transform = inputs.crs_from_enu
+    facts = FuseFacts(
+        crs=transform.crs.name,
+        heights=transform.height_note,
+        conversion=Conversion.of(record_conversion(transform)) if isinstance(transform, CrsTransform) else None,
+        tile_m=limits.tile_m,
+        near_m=inputs.depth_facts.near_m,
+        accuracy=_predict_accuracy(inputs, folders.points, sample),
+        **asdict(counts),
+    )
+    title = "Points by epipolar transfer, with covariance"
+    return FusedPoints(tiles, counts, build_stac_item(tiles, scene.transform.crs, "points", title, scene.label), facts)
+
+
+def _georeference(inputs: FuseInputs, cache: Path) -> FusionInputs:
+    """The cameras with their errors, and the way from their frame to the CRS."""
+    flight = inputs.flight
+    transform = MetricTransform(inputs.crs_from_enu)
+    return FusionInputs(
+        flight=flight,
+        lenses=flight.lenses(),
+        placed=pair_poses_from_table(inputs.relative_poses),
+        transform=transform,
+        method=inputs.method,
+        cache=cache,
+        features={frame: file for file in parquet_files(inputs.features) for frame in distinct_texts(file, "frame_id")},
+        label=None if inputs.label is None else label_datum(inputs.label, flight.pose_covariances.datum, transform),
+        further_depths=inputs.further_depths if parquet_files(inputs.further_depths) else None,
+        places=label_places(flight),
+        scale_sigma=inputs.depth_facts.scale_sigma or 0.0,
+    )
+
+
+def _predict_accuracy(inputs: FuseInputs, points: Path, sample: list[DepthObservations]) -> MapAccuracy:
+    covariances = inputs.flight.pose_covariances
+    if covariances.datum and inputs.label is not None:
+        accuracy = summarize_errors(PointDataset(points))
+    else:
+        accuracy = MapAccuracy.of(summarize_accuracy(sample, covariances, points))
+    return accuracy.model_copy(update={"depth": predict_depth_error(inputs.depths, inputs.method)})
+
+
+def _explain_no_points(counts: FusionCounts, limits: FusionLimits) -> EmptyResultError:
+    listed = ", ".join(f"{count} {name.replace('_', ' ')}" for name, count in asdict(counts).items())
+    return EmptyResultError(
+        "E-FUSE-01",
+        "no points are left after merging the depths",
+        found=f"depths and removed points: {listed}",
+        expected=f"points observed by at least {pluralize(limits.min_observations, 'pair')}",
+        hint="if fuse.min_observations is above 1: --set fuse.min_observations=1",
+    )

@@ -1,0 +1,85 @@
+"""Step 4: refines the logged poses with the matches. The adjustment is `adjust_flight`, in `bundle_adjustment.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pyarrow as pa
+
+from pipeline.engine.facts import RefineFacts
+from pipeline.engine.tables import parquet_files, write_batches
+from pipeline.engine.work import Work
+from pipeline.refinement.feature_tracks import PairInliers
+from pipeline.refinement.flight.refined_flight import RefinedFlight
+from pipeline.refinement.flight_tracks import FlightTracks
+from pipeline.refinement.match_shards import PairRefiner, match_shards
+from pipeline.refinement.pair.refined_pair import RefinedPair
+from pipeline.refinement.refined_poses import cameras_table, covariances_table, poses_table
+from pipeline.refinement.refinement_summary import STATISTICS, measure_refinement
+from pipeline.steps._refine_modes import MODES, RefineInputs, RefineOptions
+from pipeline.steps._survey import Survey, SurveyFit
+from schemas import RELATIVE_POSES
+
+__all__ = ["RefineInputs", "RefineOptions", "RefineOutputs", "RefinedPoses", "Survey", "refine_poses"]
+
+
+@dataclass(frozen=True, slots=True)
+class RefineOutputs:
+    """Where the tables go that may not fit into memory."""
+
+    features: Path  # a folder
+    relative_poses: Path  # a file
+
+
+@dataclass(frozen=True, slots=True)
+class RefinedPoses:
+    """The oriented flight."""
+
+    flight: RefinedFlight
+    fit: SurveyFit
+    facts: RefineFacts
+
+    def tabulate(self, frames: pa.Table, cameras: pa.Table) -> dict[str, pa.Table]:
+        """Its tables by name, from those of `ingest`."""
+        return {
+            "poses": poses_table(self.flight.frames, self.flight.cameras),
+            "pose_covariances": covariances_table(self.flight.errors),
+            "refined_cameras": cameras_table(cameras, frames, self.flight.cameras, self.flight.lens_errors),
+        }
+
+
+def refine_poses(inputs: RefineInputs, options: RefineOptions, outputs: RefineOutputs, work: Work) -> RefinedPoses:
+    """Track building, the orientation of the flight (by default a bundle adjustment), and that of each pair."""
+    mode = MODES[options.mode](inputs, options, work)
+    shards = match_shards(inputs.log, parquet_files(inputs.matches))
+    joined = FlightTracks.build(list(inputs.log.logged_poses), shards, work.scratch, work.map_each)
+    outputs.features.mkdir(parents=True, exist_ok=True)
+    tracks = joined.write(outputs.features, work.map_each, for_adjustment=mode.adjusts_flight)
+
+    oriented = mode.orient_flight(joined, tracks)
+    refiners = mode.plan_pairs(oriented.flight, shards)
+    residuals, pairs = _orient_pairs(refiners, len(shards), outputs.relative_poses, work)
+    flight = replace(oriented.flight, frames=dict(mode.place_frames(oriented.flight, pairs)))
+
+    facts = measure_refinement(residuals, flight if mode.adjusts_flight else None)
+    return RefinedPoses(flight, oriented.fit, facts | oriented.facts | oriented.fit.facts)
+
+
+def _orient_pairs(
+    refiners: Iterable[PairRefiner], count: int, file: Path, work: Work
+) -> tuple[pa.Table, list[tuple[PairInliers, RefinedPair]]]:
+    """Writes `relative_poses`. Returns its columns STATISTICS, and the pairs that were refined alone."""
+    statistics: list[pa.Table] = []
+    pairs: list[tuple[PairInliers, RefinedPair]] = []
+
+    def make_rows() -> Iterator[pa.Table]:
+        for rows, refined in work.map_each(PairRefiner.refine_shard, refiners, "shards", total=count):
+            RELATIVE_POSES.check(rows)
+            statistics.append(rows.select(STATISTICS))
+            pairs.extend(refined)
+            yield rows
+
+    write_batches(file, RELATIVE_POSES.arrow_schema(), make_rows())
+    return pa.concat_tables(statistics), pairs

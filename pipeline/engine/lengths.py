@@ -6,9 +6,9 @@ All code counts and writes lengths as metres. Where texts on a run reach the use
 from __future__ import annotations
 
 import re
-from dataclasses import fields, is_dataclass, replace
-from typing import Any, TypeVar, cast
+from typing import TypeVar
 
+from pipeline.engine._texts import rewrite_texts
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import IngestFacts
 
@@ -25,21 +25,12 @@ _MULTIPLE, _SYMBOL = re.compile(rf"(\d[\d,]*\.?\d*) (cm|ha){_END}"), re.compile(
 
 def label_lengths(texts: _Texts, *, has_unit: bool) -> _Texts:
     """A text, or records and collections with texts; without a unit, "49 cm" becomes "0.49 units"."""
-    return texts if has_unit else cast("_Texts", _relabel(texts))
+    return texts if has_unit else rewrite_texts(texts, _relabel)
 
 
-def _relabel(value: Any) -> Any:
-    if isinstance(value, str):
-        text = _SYMBOL.sub(lambda found: _SYMBOLS[found[1]], _MULTIPLE.sub(_in_metres, value))
-        # An enum stays one.
-        return value if text == value else text.replace(f"per square {NO_UNIT}", "per square unit")
-    if isinstance(value, dict):
-        return {key: _relabel(one) for key, one in value.items()}
-    if type(value) in (list, tuple):
-        return type(value)(map(_relabel, value))
-    if is_dataclass(value) and not isinstance(value, type):
-        return replace(value, **{one.name: _relabel(getattr(value, one.name)) for one in fields(value) if one.init})
-    return value
+def _relabel(text: str) -> str:
+    relabelled = _SYMBOL.sub(lambda match: _SYMBOLS[match[1]], _MULTIPLE.sub(_in_metres, text))
+    return relabelled.replace(f"per square {NO_UNIT}", "per square unit")
 
 
 def _in_metres(found: re.Match[str]) -> str:

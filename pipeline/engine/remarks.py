@@ -10,6 +10,8 @@ from pipeline.engine.progress import list_first, pluralize
 
 ASPRS_MIN_CHECKPOINTS = 30
 _MOST_NAMES = 5
+# So begins the recorded phrase for a value that no input had.
+_MISSING = "the unknown "
 # The adjustment gives these the weights that they show. A rough survey is a reason of the verdict.
 _REWEIGHTED = (ObservationKind.POSITIONS, ObservationKind.ATTITUDES, ObservationKind.MARKS)
 
@@ -45,8 +47,12 @@ def find_overruled(facts: RunFacts) -> str | None:
     standing = replaced.without(refined.attitudes_restored, refined.positions_restored).join(refined.overruled_poses)
     # A photo that is in doubt itself proves nothing against the log.
     in_doubt = [*refined.frames_lost, *refined.frames_contested]
-    phrases = [*standing.without(in_doubt, in_doubt).describe(), *lenses]
-    return f"The photos overruled {' and '.join(phrases)}." if phrases else None
+    missing = [phrase for phrase in lenses if phrase.startswith(_MISSING)]
+    wrong = [*standing.without(in_doubt, in_doubt).describe(), *(phrase for phrase in lenses if phrase not in missing)]
+    sentences = [f"The photos overruled {' and '.join(wrong)}."] if wrong else []
+    if missing:
+        sentences.append(f"The run estimated {' and '.join(missing)}.")
+    return " ".join(sentences) or None
 
 
 def find_noisy_groups(facts: RunFacts) -> str | None:

@@ -95,14 +95,15 @@ class Coverage:
 
     def __str__(self) -> str:
         measured, filled, missing = np.divide(astuple(self), max(sum(astuple(self)), 1))
-        return f"{measured:.1%} measured, {filled:.1%} filled, {missing:.1%} missing"
+        return f"{measured:.1%} of the cells with a point, {filled:.1%} filled, {missing:.1%} missing"
 
 
 def describe_cover(facts: SurfaceFacts) -> str:
     """Remarks for a `Coverage`. Cells are about as small as the distance between points, so many lack one."""
     remarks = ""
     if facts.covered_share is not None:
-        remarks += f". {facts.covered_share:.0%} of the heights lie on or between neighbouring points"
+        with_points = facts.covered_share * (1.0 - (facts.missing_share or 0.0))
+        remarks += f". With the cells between neighbours, {100.0 * with_points:.0f} % of the site has measured points"
     if round(facts.outside_share, 2):
         remarks += f". {facts.outside_share:.0%} of the points lie beyond the outline of the site, and are left out"
     return remarks

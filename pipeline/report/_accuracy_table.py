@@ -21,14 +21,29 @@ _NOTABLE_OUTLIERS = 0.1  # fewer would hardly change a robust sigma
 _HEAD = ("Error (one sigma)", "predicted", "measured")
 # By the figures of an `Assessment`. From the second row to the fifth, each includes the next.
 ROWS = {
-    "horizontal": "Place, horizontal",
-    "vertical": "Place, vertical",
-    "within": "Shape, with tilt",
+    "horizontal": "Absolute horizontal",
+    "vertical": "Absolute vertical",
+    "within": "Relative vertical",
     "shape": "Shape",
-    "local": "Single point",
+    "local": "Noise",
     "scale": "Scale",
     "depth": "Depth on the ray",
 }
+_MEANINGS = {
+    "horizontal": "How far a point lies from its true position, in plan.",
+    "vertical": "How far the height of a point lies from its true height.",
+    "within": "The error of a height against the rest of the map, without the shift of the whole map.",
+    "shape": "The same without the tilt and scale of the whole map: what bending and noise leave.",
+    "local": "The scatter of a height against its neighbours. It is not the accuracy of a point.",
+    "scale": "The error of a length, as its share: 0.1 % is 1 in 1,000. The errors of its two ends come on top.",
+    "depth": "The error of the distance from the camera to a point, as its share.",
+}
+LEGEND = (
+    *((ROWS[name], meaning) for name, meaning in _MEANINGS.items()),
+    ("One sigma", "About two errors in three are smaller, and 95 % are below twice the figure."),
+    ("Predicted, measured", "By the adjustment itself; against checkpoints or a reference that did not place the map."),
+)
+"""What each row and column of the table means."""
 Row = tuple[str, ...]
 
 
@@ -165,7 +180,7 @@ def _describe_sigma_tests(facts: RunFacts) -> Iterator[AccuracyNote]:
     registered = facts.score.registration or MapRegistration()
     parts = (
         ("Shape", registered.shape_check, format_metres),
-        ("Single point", registered.local_check, format_metres),
+        ("Noise", registered.local_check, format_metres),
         ("Relative depth", facts.score.relative_depth, format_share),
     )
     for name, check, write in parts:

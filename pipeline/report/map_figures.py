@@ -16,6 +16,7 @@ from pipeline.geometry.arrays import Bools, Bytes, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.rasters.ortho.views import sample_points
+from pipeline.report._camera_shifts import CameraShifts
 from pipeline.report.figures import (
     BAD,
     LEGEND_BELOW,
@@ -101,6 +102,20 @@ def flight_figure(run: RunData) -> Figure:
         traces.insert(0, _markers("points", shown.xyz, hover, marker, customdata=heights))
         caption = f"{len(shown.xyz):,} of {run.points.rows:,} points. {caption}"
     return Figure("flight", "Frames, pairs and points", caption, (*traces, *marks), layout, 620)
+
+
+def camera_shift_figures(run: RunData) -> list[Figure]:
+    """The adjusted camera positions against the logged ones, if the run has both."""
+    if (shifts := CameraShifts.of(run)) is None:
+        return []
+    adjusted, towards_logged = run.map_frame.from_enu(shifts.lines_m)
+    lines = _line_trace("to the logged position", _line_segments(adjusted, towards_logged), BAD, 0.9, 1.4)
+    marker = {"size": 8, **_colours_by_value(shifts.shift_m[:, 2], "height: adjusted - logged (m)")}
+    cameras = _markers("adjusted cameras", adjusted, "%{text}<extra></extra>", marker, text=list(shifts.frames))
+    layout = map_layout(run.map_frame.axes) | {"legend": LEGEND_BELOW, "margin": {"t": 40, "b": 96}}
+    return [
+        Figure("camera-shifts", "Logged and adjusted camera positions", shifts.caption, (lines, cameras), layout, 620)
+    ]
 
 
 def _left_out_traces(run: RunData) -> list[dict[str, Any]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from importlib import resources
 from typing import Any
 
@@ -21,7 +22,8 @@ from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_parameters
 from pipeline.rasters.ground_view import measure_ground_share
 from pipeline.report import error_figures, map_figures, photo_figures, summary
-from pipeline.report._folders import hide_folder
+from pipeline.report._camera_shifts import CameraShifts
+from pipeline.report._folders import hide_folder, hide_input_folders
 from pipeline.report.figures import (
     MISSING,
     Figure,
@@ -233,6 +235,23 @@ def group_tables(facts: RunFacts) -> Iterator[ReportTable]:
         yield ReportTable("Observations of the adjustment", head, tuple(rows), note, texts=frozenset({6}))
 
 
+def camera_shift_tables(run: RunData) -> Iterator[ReportTable]:
+    """How far the adjustment has moved the cameras from their logged positions."""
+    if (shifts := CameraShifts.of(run)) is None:
+        return
+    shift_m = shifts.shift_m
+    rows = (
+        ("Mean", *map(format_signed, shift_m.mean(axis=0))),
+        ("RMS", *map(format_number, np.sqrt(np.mean(shift_m**2, axis=0)))),
+        ("Largest", *map(format_number, np.abs(shift_m).max(axis=0))),
+    )
+    note = f"Of {len(shift_m)} photos. This shows how well log and map agree, and is no check of the map."
+    if shifts.n_others:
+        note += f" Not counted: {shifts.n_others} that were not adjusted, or whose position comes from the photos."
+    head = ("Adjusted minus logged", "East (m)", "North (m)", "Height (m)")
+    yield ReportTable("Camera positions", head, rows, note)
+
+
 def cloud_table(cloud: Mapping[str, Any] | None) -> ReportTable | None:
     """Accuracy, completeness and F1 score of the points at each tolerance."""
     if not cloud:
@@ -382,11 +401,13 @@ def _shows_mostly_walls(run: RunData) -> bool:
 
 def build_flight_section(run: RunData) -> Section:
     """The flight, for a page that opens with the web map or the model."""
-    return Section("photos", "Flight", "Where the photos were taken.", figures=(map_figures.flight_figure(run),))
+    figures = (map_figures.flight_figure(run), *map_figures.camera_shift_figures(run))
+    return Section("photos", "Flight", "Where the photos were taken.", tuple(camera_shift_tables(run)), figures)
 
 
 def build_other_sections(run: RunData) -> list[Section]:
     """The sections below the summary; empty ones are left out."""
+    leading = run.metrics and run.metrics | (run.metrics.get("registered") or {})
     found = [
         _accuracy_section(run),
         Section("points", "3D view", "", figures=tuple(map_figures.cloud_figures(run))),
@@ -412,7 +433,7 @@ def build_other_sections(run: RunData) -> list[Section]:
             "uncertainty",
             "Uncertainty",
             "Are the errors as large as predicted? Sigma is the predicted standard deviation.",
-            figures=tuple(error_figures.calibration_figures(run.metrics)) if run.metrics else (),
+            figures=tuple(error_figures.calibration_figures(leading)) if leading else (),
         ),
         Section(
             "pairs",
@@ -434,7 +455,9 @@ def build_other_sections(run: RunData) -> list[Section]:
             folded=tuple(filter(None, (frame_table(run), configuration_table(run.records)))),
         ),
     ]
-    return [one for one in found if one.tables or one.figures or one.rows or one.folded]
+    hide = partial(hide_input_folders, records=run.records)
+    shown = (section for section in found if section.tables or section.figures or section.rows or section.folded)
+    return [replace(section, tables=hide(section.tables), folded=hide(section.folded)) for section in shown]
 
 
 def _shifted_checkpoint_table(metrics: Mapping[str, Any]) -> ReportTable | None:
@@ -446,8 +469,11 @@ def _shifted_checkpoint_table(metrics: Mapping[str, Any]) -> ReportTable | None:
 
 def _accuracy_section(run: RunData) -> Section:
     metrics, random = run.metrics or {}, untrained_methods(run)
+    variants = list(accuracy_tables(metrics, random)) if metrics else []
+    # The one of the headline: each method's own pixels, without the shift of the map if that is known.
+    depth_errors = variants.pop(-1 if metrics.get("registered") else 1) if variants else None
     tables = (
-        *(accuracy_tables(metrics, random) if metrics else ()),
+        depth_errors,
         checkpoint_table(delivered_checkpoints(run)),
         _shifted_checkpoint_table(metrics),
         *control_tables(run.recorded),
@@ -456,10 +482,11 @@ def _accuracy_section(run: RunData) -> Section:
         cloud_table(metrics.get("cloud")),
         m3c2_table(metrics.get("m3c2_ep")),
     )
-    section = Section("accuracy", "Accuracy", "", tuple(filter(None, tables)), folded=tuple(lens_tables(run)))
+    section = Section("accuracy", "Accuracy", "", tuple(filter(None, tables)), folded=(*variants, *lens_tables(run)))
     if not metrics:
         return section
-    figures = (*error_figures.depth_error_figures(metrics, random), *error_figures.error_map_figures(run))
+    leading = metrics | (metrics.get("registered") or {})
+    figures = (*error_figures.depth_error_figures(leading, random), *error_figures.error_map_figures(run))
     lead = "Depths compared with the reference. ↓: smaller is better, ↑: larger is better."
     return replace(section, lead=lead, figures=figures)
 

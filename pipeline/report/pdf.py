@@ -17,6 +17,7 @@ import shapely
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.facts import require
+from pipeline.engine.findings import FINDINGS
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.progress import pluralize, say
 from pipeline.engine.verdict import Judgement, is_unusable, maker_lines
@@ -24,11 +25,20 @@ from pipeline.engine.work import Work
 from pipeline.measuring.areas import Area
 from pipeline.measuring.volume import Volume
 from pipeline.readers.text.outlines import SkippedOutline
+from pipeline.report._folders import hide_input_folders
 from pipeline.report.figures import MISSING, format_number
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer, SurfaceLayer, build_map_layers
-from pipeline.report.page import ReportTable, checkpoint_table, control_tables, group_tables, lens_tables
+from pipeline.report.page import (
+    ReportTable,
+    camera_shift_tables,
+    checkpoint_table,
+    control_tables,
+    group_tables,
+    lens_tables,
+)
 from pipeline.report.print_maps import clip_layer, draw_points, enlarge_layer, write_print_map
+from pipeline.report.quality_checks import SERIOUS
 from pipeline.report.run_data import RunData, checkpoint_places, control_point_places, delivered_checkpoints
 from pipeline.report.summary import Numbers, Overview, build_overview, path_lines, report_numbers
 
@@ -54,6 +64,7 @@ class PdfOptions:
     boundary: Sequence[Area] = ()  # the maps show only what lies inside; none for all
     outlines: Sequence[Area] = ()
     volumes: Sequence[Volume | SkippedOutline] = ()
+    acceptance: str = ""  # the result of `[accept]`
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,11 +97,14 @@ class PrintedReport:
         unusable = is_unusable(numbers["judgement"])
         appendices = list(_lens_tables(run, with_sigmas=not unusable))
         tables = [
+            *_caution_tables(numbers, options.acceptance, is_whole=run.area is None),
             *([_volume_table(options.volumes, with_sigmas=not unusable)] if options.volumes else []),
             *(() if unusable else _survey_tables(run)),
+            *(() if unusable else camera_shift_tables(run)),
             _flight_table(numbers, run.recorded.refine.median_epipolar_residual_after_px),
             *appendices,
         ]
+        tables = hide_input_folders(tables, run.records)
         with TemporaryDirectory() as scratch:
             folder = Path(scratch)
             (folder / "logo.png").write_bytes(options.letterhead.logo)
@@ -143,6 +157,19 @@ def _legend(layer: MapLayer) -> dict[str, Any]:
     return texts | {"colours": {"stops": stops, "low": low, "high": high, "quantity": layer.quantity}}
 
 
+def _caution_tables(numbers: Numbers, acceptance: str, *, is_whole: bool) -> Iterator[ReportTable]:
+    """The result of `[accept]`, and what to distrust. A finding comes without its remedy, which is for the operator."""
+    rows = [("Acceptance", acceptance)] if acceptance else []
+    holes = numbers["gaps"].list_issues() if numbers["gaps"] else []
+    for issue in (*numbers["distrust"], *holes):
+        finding = FINDINGS.get(issue.rule)
+        # Reasons and warnings may name surveyed points beyond an area.
+        if is_whole or (finding and issue.rank != SERIOUS):
+            rows.append((issue.rank.capitalize(), issue.text.removesuffix(finding.remedy if finding else "").strip()))
+    if rows:
+        yield ReportTable("Cautions", (), tuple(rows), texts=frozenset({1}))
+
+
 def _volume_table(volumes: Sequence[Volume | SkippedOutline], *, with_sigmas: bool) -> ReportTable:
     def cell(volume_m3: float, sigma_m3: float) -> str:
         # Two digits of the error, and the volume as precisely.
@@ -187,8 +214,11 @@ def _flight_table(numbers: Numbers, residual_px: float | None) -> ReportTable:
         size = f"{one['width']} x {one['height']} pixels, focal length {one['fx']:.0f} pixels"
         lines.append(("Camera", f"{_name_camera(one['camera_id'])}: {size}"))
     if residual_px is not None:
-        lines.append(("Reprojection error", f"{residual_px:.2f} pixels: the median distance from the epipolar line"))
-    return ReportTable("Flight", (), tuple(lines), texts=frozenset({1}))
+        lines.append(
+            ("Epipolar residual", f"{residual_px:.2f} pixels (median): the reprojection error across the line")
+        )
+    lines += numbers["flown"].get("processing", ())
+    return ReportTable("Flight and processing", (), tuple(lines), texts=frozenset({1}))
 
 
 def _name_camera(text: str) -> str:
@@ -205,8 +235,8 @@ def _lens_tables(run: RunData, *, with_sigmas: bool) -> Iterator[ReportTable]:
 
 
 def _shorten(table: ReportTable, most: int) -> ReportTable:
-    """A table with at most `most` rows. The last stays: it may be a mean."""
-    if len(table.rows) <= most:
+    """A table with at most `most` rows. The last stays: it may be a mean. Lists of statements stay whole."""
+    if len(table.rows) <= most or not table.head:
         return table
     gap = ("…", *[""] * (len(table.rows[0]) - 1))
     note = f"{pluralize(len(table.rows) - most, 'row')} left out for lack of space. {table.note}"
@@ -228,7 +258,7 @@ def _typeset(content: dict[str, Any], tables: Sequence[ReportTable], folder: Pat
         if pages <= _MOST_PAGES or most <= _FEWEST_ROWS:
             break
         most = most * 4 // 5
-    for table in (table for table in tables if len(table.rows) > most):
+    for table in (table for table in tables if table.head and len(table.rows) > most):
         say(f'warning: "{table.caption}" shows only {most} of its {len(table.rows)} rows, to keep the PDF short')
     try:
         # Only PDF/A makes Typst report a letter that no font has.

@@ -18,6 +18,7 @@ from pipeline.geodesy.units import unit_symbols
 from pipeline.geometry.arrays import Floats
 from pipeline.measuring.areas import Area
 from pipeline.rasters.grid import Grid, round_up
+from pipeline.report._camera_shifts import CameraShifts
 from pipeline.report.map_figures import MOST_CLOUD_POINTS, subsample_points
 from pipeline.report.map_layers import MapLayer, SurfaceLayer
 from pipeline.report.run_data import RunData, checkpoint_places, control_point_places
@@ -89,7 +90,11 @@ def write_print_map(run: RunData, layer: MapLayer, outlines: Sequence[Area], fil
     names = [(name, shares(at)) for name, at in surveyed.items()] if len(surveyed) <= _MOST_NAMES else []
     if len(outlines) <= _MOST_NAMES:
         names += [(one.name, shares(np.array(one.polygon.point_on_surface().coords[0]))) for one in outlines]
+    # Cameras would give away the flight beyond an area.
+    shifts = CameraShifts.of(run) if layer.name in {"overlap", "points"} and run.area is None else None
     return {
+        "cameras": shares(run.map_frame.from_enu(shifts.lines_m).swapaxes(0, 1)) if shifts else [],
+        "camera_caption": shifts.caption if shifts else "",
         "file": file.name, "aspect": grid.columns / grid.rows, "unit": unit_symbols(points.crs)[0],
         "x_ticks": ticks(west, east), "y_ticks": ticks(north, south),
         "bar": {"share": bar_m / metres / (east - west), "text": f"{bar_m:g} m"},

@@ -27,7 +27,7 @@ class MapGaps:
     is_whole: bool = True  # False for an area
 
     def __str__(self) -> str:
-        return f"Heights in cells of {self.cell_m:.2g} m: {self.surface}."
+        return f"Of its cells of {self.cell_m:.2g} m, {100.0 * self.surface.missing_share:.0f} % have no height."
 
     def add_to(self, judgement: Judgement | None) -> Judgement | None:
         """The verdict with the gaps of this map, which may show only an area."""

@@ -54,6 +54,10 @@
     box(width: width, height: height, clip: true, {
       image(map.file, width: width, height: height, fit: "stretch", alt: map.caption)
       for ring in map.rings { place(top + left, polygon(stroke: 1.1pt + yellow, ..ring.map(at))) }
+      for (adjusted, logged) in map.cameras {
+        place(top + left, line(start: at(adjusted), end: at(logged), stroke: 0.8pt + rgb("#d7191c")))
+        centred(..at(adjusted), circle(radius: 1.4pt, fill: ink, stroke: 0.4pt + white))
+      }
       for point in map.control { centred(..at(point), triangle) }
       for point in map.checkpoints { centred(..at(point), dot) }
     })
@@ -78,7 +82,7 @@
     if map.north_deg != none { north-arrow(map.north_deg) },
   ))
   block(above: 0mm, small[
-    #map.caption Coordinates in #map.unit.
+    #map.caption #map.camera_caption Coordinates in #map.unit.
     #if map.control.len() > 0 [#box(triangle) Control point.]
     #if map.checkpoints.len() > 0 [#box(dot) Checkpoint.]
     #if report.is_clipped [Only the chosen area is shown; accuracy and verdict are those of the whole flight.]
@@ -95,6 +99,10 @@
     columns: (42mm, 30mm, 1fr), inset: (x: 0pt, y: 3pt), stroke: (_, y) => (bottom: 0.5pt + if y == 0 { soft } else { rule }),
     table.header(..rows.first().map(strong)), ..rows.slice(1).flatten(),
   )
+}
+
+#let legend = if overview.table.len() > 0 {
+  pad(y: 1.5mm, small(grid(columns: (42mm, 1fr), row-gutter: 4pt, ..overview.legend.flatten())))
 }
 
 #let numbers(one) = {
@@ -125,7 +133,7 @@
     ]
   },
   layout(space => {
-    let facts = pad(top: 1mm, stack(spacing: 1mm, accuracy(overview.table), lines(overview.lines)))
+    let facts = pad(top: 1mm, stack(spacing: 1mm, accuracy(overview.table), legend, lines(overview.lines)))
     let left = space.height - measure(facts, width: space.width).height - 3mm
     left -= measure(small(report.maps.first().caption), width: space.width - 30mm).height
     site-map(report.maps.first(), (width: space.width, height: left))
@@ -134,9 +142,9 @@
 )
 #pagebreak(weak: true)
 
-#let titled(one) = block(breakable: one.rows.len() > 14, above: 7mm, {
+#let titled(one) = block(breakable: one.rows.len() > 14 or one.head.len() == 0, above: 7mm, {
   heading(one.caption)
-  if one.head.len() > 0 { numbers(one) } else { lines(one.rows) }
+  if one.head.len() > 0 { numbers(one) } else { text(size: 8.5pt, lines(one.rows)) }
   if one.note != "" { block(above: 2mm, small(one.note)) }
 })
 #let body = report.tables.len() - report.appendices
@@ -144,7 +152,7 @@
 #for map in report.maps.slice(1) {
   block(breakable: false, above: 7mm, {
     heading(map.heading)
-    site-map(map, (width: 176mm, height: 115mm))
+    site-map(map, (width: 176mm, height: 100mm))
   })
 }
 #for one in report.tables.slice(body) { titled(one) }

@@ -15,7 +15,9 @@ from pipeline.engine.findings import FINDINGS, Doubt
 from pipeline.engine.progress import format_duration, format_length, pluralize
 from pipeline.engine.registration_words import describe_registration
 from pipeline.engine.verdict import Judgement, Verdict, is_unusable
-from pipeline.report._accuracy_table import Row, list_notes, tabulate_accuracy
+from pipeline.report._accuracy_table import LEGEND, Row, list_notes, tabulate_accuracy
+from pipeline.report._folders import hide_input_folders
+from pipeline.report._origins import list_origins, name_crs
 from pipeline.report.accuracy_statement import describe_accuracy
 from pipeline.report.figures import MISSING, format_number, format_percent, method_label, sort_methods
 from pipeline.report.quality_checks import find_issues
@@ -57,6 +59,7 @@ class Overview:
     lines: tuple[Line, ...]
     gaps: str = ""  # what the map lacks
     table: tuple[Row, ...] = ()  # of accuracy, with its head
+    legend: tuple[Line, ...] = LEGEND  # of that table
 
 
 def build_overview(numbers: Numbers, area_m2: float | None = None) -> Overview:
@@ -102,26 +105,39 @@ def headline(numbers: Numbers) -> list[Card]:
     unusable, density = is_unusable(numbers.get("judgement")), f"{format_number(points['per_m2'], 2)} per m²"
     n, what = (flown["usable"], "frames used") if flown.get("mapped") is None else (flown["mapped"], "photos mapped")
     cards = [
-        Card(f"{n} / {flown['frames']}", what, f"{format_area(points['area_m2'])} with points"),
+        Card(f"{n} / {flown['frames']}", what),
         Card(format_number(points["n"]), "sparse points" if "dense" in numbers["came_out"] else "points", density),
     ]
     if unusable or good is None:
         return cards
-    own = good["methods"][good["calibration"]["method"]]["all"]
-    relative = MISSING if own["abs_rel"] is None else f"{format_number(100.0 * own['abs_rel'], 2)} %"
-    # With a shift, the reference was moved to the map; `without_control` then has the errors as delivered.
-    shift = f" · {_WITHOUT_SHIFT}" if good.get("without_control") else ""
-    if not shift and (good["truth"] or {}).get("height_removed_m"):
-        shift = " · without the height of the whole map"
-    detail = f"RMSE {format_number(own['rmse'])} m · {format_number(own['n'])} pixels{shift}"
-    if shift and (hidden := (good["truth"] or {}).get("shared_depth_sigma")):
-        detail += f", and so without the error that all depths share (predicted: {format_number(100.0 * hidden, 2)} %)"
-    cards.append(Card(relative, "mean relative depth error (AbsRel)", detail))
-    one, two = (format_percent(good["calibration"][f"within_{k}_sigma"]) for k in (1, 2))
+    return [*cards, *_list_depth_cards(good)]
+
+
+def _list_depth_cards(good: Mapping[str, Any]) -> list[Card]:
+    """The error of the depths without the shift of the map, if that is known; and the test of their sigmas."""
+    method = good["calibration"]["method"]
+    truth = good["truth"] or {}
+    leading = good.get("registered") or good
+    errors = leading["methods"][method]["all"]
+    delivered = good.get("without_control") or good
+    shift = " · without the height of the whole map" if truth.get("height_removed_m") else ""
+    if leading is not delivered:
+        shift = f" · {_WITHOUT_SHIFT}"
+    detail = f"RMSE {format_number(errors['rmse'])} m · {format_number(errors['n'])} pixels{shift}"
+    if shift and (hidden := truth.get("shared_depth_sigma")):
+        detail += f", and so without the error that all depths share (predicted: {_format_error(hidden)})"
+    if leading is not delivered and not truth.get("height_removed_m"):
+        detail += f" · as delivered {_format_error(delivered['methods'][method]['all']['abs_rel'])}"
+    cards = [Card(_format_error(errors["abs_rel"]), "mean relative depth error (AbsRel)", detail)]
+    one, two = (format_percent(leading["calibration"][f"within_{k}_sigma"]) for k in (1, 2))
     detail = f"expected 68 % · within two sigmas {two}, expected 95 %{shift}"
     if shape := (good.get("registration") or {}).get("shape_check"):
         detail += f" · of the shape alone, {format_percent(shape['within_2_sigma'])} within two"
     return [*cards, Card(one, "of errors within one sigma", detail)]
+
+
+def _format_error(share: float | None) -> str:
+    return MISSING if share is None else f"{format_number(100.0 * share, 2)} %"
 
 
 def flight_lines(numbers: Numbers) -> Iterator[Line]:
@@ -131,7 +147,9 @@ def flight_lines(numbers: Numbers) -> Iterator[Line]:
     yield from path_lines(numbers)
     for camera in flown["cameras"]:
         size = f"{camera['width']} x {camera['height']}, {camera['model']}, f = {camera['fx']:.0f} px"
-        yield "Camera", f"{camera['camera_id']}: {size}; calibration from {camera['source']}"
+        source = camera["source"].removesuffix(", refined")
+        yield "Camera", f"{camera['camera_id']}: {size}; calibration from {source}"
+    yield from flown.get("processing", ())
     yield "Poses from", "; ".join(f"{one['value']} ({one['n']})" for one in flown["pose_sources"][:3]) or MISSING
     if sources := flown.get("position_sources"):
         yield "Positions from", "; ".join(f"{name} ({n})" for name, n in sources.items())
@@ -170,7 +188,7 @@ def output_lines(numbers: Numbers) -> Iterator[Line]:
         kept = format_percent(depths["kept"] / depths["n"] if depths["n"] else None)
         yield "Depths", f"{depths['kept']:,} of {depths['n']:,} kept ({kept}), {method_label(method)}"
     density = format_number(points["per_m2"], 2)
-    yield "Points", f"{points['n']:,} over {format_area(points['area_m2'])}, {density} per m²"
+    yield "Points", f"{points['n']:,}, {density} per m²"
     if gaps := numbers.get("gaps"):
         yield "Surface", str(gaps)
     if dense := came.get("dense"):
@@ -267,7 +285,8 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
         "accuracy": [(one.label, one.text) for one in notes if not one.is_detail],
         "details": [(one.label, one.text) for one in notes if one.is_detail],
     }  # fmt: skip
-    return {**found, "answer": describe_accuracy(run.records), "distrust": find_issues(run, found)}
+    numbers = {**found, "answer": describe_accuracy(run.records), "distrust": find_issues(run, found)}
+    return hide_input_folders(numbers, run.records)
 
 
 def default_title(run: RunData) -> str:
@@ -301,8 +320,19 @@ def _flight_numbers(run: RunData) -> dict[str, Any]:
         "position_sources": facts.position_sources,
         "height_datum": facts.height_datum,
         "height_datum_why": facts.height_datum_why,
-        "crs": run.recorded.fuse.crs,
+        "crs": name_crs(run),
+        "processing": [("Focal length", _describe_focal_lengths(run)), *list_origins(run)],
     }
+
+
+def _describe_focal_lengths(run: RunData) -> str:
+    is_estimated = [error.determined for error in run.recorded.refine.focal_lengths]
+    if not is_estimated:
+        return "fixed"
+    if all(is_estimated):
+        return "estimated in the adjustment"
+    which = f" for {is_estimated.count(False)} of {len(is_estimated)} cameras" if any(is_estimated) else ""
+    return f"fixed{which}, because the flight does not determine it"
 
 
 def _output_numbers(run: RunData) -> dict[str, Any]:

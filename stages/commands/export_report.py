@@ -27,6 +27,7 @@ from pipeline.report.overlays import load_overlays
 from pipeline.report.run_data import RunData
 from stages.commands.export_job import ExportJob
 from stages.commands.run_volumes import measure_run, warn_of_outlines
+from stages.runs._delivery import find_acceptance
 from stages.runs.registry import STAGES
 from stages.runs.results import check_same_results, check_unchanged
 from stages.runs.settings import ReportConfig
@@ -53,6 +54,7 @@ def list_report_sources(folder: RunFolder) -> list[object]:
         configuration_key_parts(STAGES["report"], folder, configuration),
         [(folder.stage_record(name) or {}).get("key") for name in shown],
         [*map(folder.digests.digest, outlines)],
+        folder.workflow.get("accept"),
     ]
 
 
@@ -103,7 +105,7 @@ def load_report(folder: RunFolder, points: PointDataset, area: Path | None) -> t
     elif config.volumes and outlines and (named := config.outlines or area):
         volumes = _measure(folder.root, Path(named), points, outlines if config.outlines and boundary else None)
     run = replace(_open_run(folder, points), area=inside, overlays=load_overlays(config.overlays, points, inside))
-    return run, PdfOptions(config.title, letterhead, boundary, outlines, volumes)
+    return run, PdfOptions(config.title, letterhead, boundary, outlines, volumes, str(find_acceptance(folder) or ""))
 
 
 def _keep_inside(outlines: list[Area], area: shapely.Geometry | None) -> list[Area]:

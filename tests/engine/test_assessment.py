@@ -15,7 +15,7 @@ from pipeline.engine.verdict import judge_run
 from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_in_lines
 from tests.support.manual import DOCS
 
-_ROWS = {"horizontal": "Place, horizontal", "vertical": "Place, vertical", "within": "Shape, with tilt"}
+_ROWS = {"horizontal": "Absolute horizontal", "vertical": "Absolute vertical", "within": "Relative vertical"}
 
 
 def draw_run(rng):

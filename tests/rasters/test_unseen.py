@@ -162,7 +162,7 @@ def test_a_park_from_its_photos(tmp_path: Path) -> None:
     park, run = Park.from_seed(1), tmp_path / "run"
     done = epitransfer("run", *park.write(tmp_path), "--out", run, "--dense", "--jobs", 1)
     assert done.returncode == 0, done.stderr
-    assert "% measured" in (run / "report/index.html").read_text(encoding="utf-8")
+    assert "% of the cells with a point" in (run / "report/index.html").read_text(encoding="utf-8")
     assert "% missing" in epitransfer("export", run, "--to", tmp_path / "a.tif", "--jobs", 1).stdout
     # The report and the export share one overview.
     assert [*run.rglob("overview")] == [run / "products/surface/overview"]

@@ -52,9 +52,9 @@ def test_each_kind_of_file_has_its_reason(tmp_path):
     (tmp_path / "more").symlink_to(tmp_path / "logs")
     (tmp_path / "run" / ".epitransfer").mkdir(parents=True)
     found = list_unused_files([str(tmp_path), str(tmp_path / "logs")], [str(tmp_path / "DJI_0001.JPG")])
-    expected = {name: reason for name, (_, reason) in EXTRAS.items()} | {"more": Reason.LINK, "run": Reason.RUN}
+    expected = {name: reason for name, (_, reason) in EXTRAS.items()} | {"more": Reason.DOUBLE, "run": Reason.RUN}
     assert reasons(one.to_json() for one in found) == expected
-    assert {name for one in found if not one.is_suspect for name in one.names} == {*ORDINARY, "run"}
+    assert {name for one in found if not one.is_suspect for name in one.names} == {*ORDINARY, "run", "more"}
 
 
 @pytest.mark.slow

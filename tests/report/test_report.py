@@ -608,7 +608,7 @@ def test_the_answer_has_the_horizontal_error_of_a_typical_point(small_run: Path)
 def test_the_answer_comes_from_the_flight_itself_or_from_a_reference() -> None:
     assert describe_accuracy({}) == ""
     told = describe_accuracy(EXPECTED)
-    assert "(predicted: 0.39 m). Shape, with tilt: not measured (predicted: 0.008 m)" in told
+    assert "(predicted: 0.39 m). Relative vertical: not measured (predicted: 0.008 m)" in told
     assert "5.6 % of the sparse points are uncertain" in told
     tied = {**EXPECTED, "refine": {"facts": {"control_points": {"points": 3}}}}
     assert "control_points" not in describe_accuracy(tied)

@@ -41,7 +41,7 @@ def test_no_text_has_metres_or_a_place(run):
     status = json.loads(epitransfer("status", run, "--json").stdout)
     assert status["verdict"] == "check"
     assert status["accuracy"] == package.open_run(run).accuracy
-    assert all(words in status["accuracy"] for words in ("No unit", "refine.distances", " units). Single point"))
+    assert all(words in status["accuracy"] for words in ("No unit", "refine.distances", " units). Noise"))
     assert not re.search("Horizontal positions|whole map|refine.reference", status["accuracy"])
     page = (run / "report" / "index.html").read_text(encoding="utf-8")
     # Figures and their data stay; programs and styles go.

@@ -163,7 +163,7 @@ def test_score_verdict_and_report_show_a_turn_of_the_map(run, small_flight, retu
     said = re.search(r"turned (\S+) ± \S+ degrees anticlockwise", " ".join(done.stdout.split()))
     assert float(said[1]) == pytest.approx(turn["value"], abs=0.05)
     page = (run / "report" / "index.html").read_text(encoding="utf-8")
-    assert all(words in page for words in ("Map against the reference", "Tiles used", "Place, horizontal"))
+    assert all(words in page for words in ("Map against the reference", "Tiles used", "Absolute horizontal"))
 
 
 @pytest.mark.slow

@@ -247,7 +247,7 @@ def test_a_terminal_gets_the_details_only_on_request(small_run, tmp_path, capsys
     for command in (("run", "--out", run, "--jobs", "1"), ("status", run)):
         verbose, brief = ("".join(spoken(capsys, *command, *more)[1:]) for more in (["--verbose"], []))
         assert ("AbsRel" in verbose, "AbsRel" in brief) == (True, False)
-        assert "Place, horizontal" in brief
+        assert "Absolute horizontal" in brief
         assert str(run / "points") in brief if command[0] == "run" else len(brief.split()) <= 200
 
 
@@ -263,7 +263,7 @@ def test_status_tells_what_changed_and_what_waits(
     assert (code, err) == (0, "")
     shown = "".join(line for line in out.splitlines(keepends=True) if " fresh " not in line)
     # Which notes follow depends on the figures.
-    compared("status_stale", re.sub(r"(?s)  Place, horizontal.*?\n\n", "  ...\n\n", shown))
+    compared("status_stale", re.sub(r"(?s)  Absolute horizontal.*?\n\n", "  ...\n\n", shown))
     code, out, err = spoken(capsys, "status", run, "--json")
     found = json.loads(out)
     assert found["run"] == str(run)

@@ -117,7 +117,7 @@ def test_a_strict_run_writes_its_report_but_no_exports(unusable: Path) -> None:
     assert '<div class="verdict unusable"' in page
     for text in (
         "accurate to",
-        "Place, vertical",
+        "Absolute vertical",
         "vertical sigma",
         "Predicted vertical error",
         "sigma of the position",

@@ -1,0 +1,57 @@
+"""The adjusted camera positions against the logged ones."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from pipeline.geometry.arrays import Floats
+from pipeline.orientation.log_checks import SOURCE
+from pipeline.rasters.grid import round_up
+from pipeline.report.run_data import RunData
+
+# The usual shift is drawn about this long, as a share of the flight's width.
+_DRAWN_SHARE = 0.03
+
+
+@dataclass(frozen=True, slots=True)
+class CameraShifts:
+    """Of the n photos that were adjusted, and have a logged position."""
+
+    frames: Sequence[str]
+    adjusted_m: Floats  # (n, 3) ENU
+    shift_m: Floats  # (n, 3) adjusted minus logged
+    n_others: int  # usable photos whose position is not from the log, or was not adjusted
+
+    @classmethod
+    def of(cls, run: RunData) -> CameraShifts | None:
+        """None without such photos. A model that was placed as a whole keeps no logged position in its frames."""
+        if run.recorded.ingest.placement:
+            return None
+        sources = dict(zip(run.frames["frame_id"].to_pylist(), run.frames["pose_source"].to_pylist(), strict=True))
+        refined = run.poses.filter(run.poses["refined"])["frame_id"].to_pylist()
+        frames = [name for name in refined if f"position from {SOURCE}" not in sources[name]]
+        if not frames:
+            return None
+        adjusted_m = np.array([run.flight.refined_poses[name].centre for name in frames])
+        logged_m = np.array([run.flight.logged_poses[name].centre for name in frames])
+        return cls(frames, adjusted_m, adjusted_m - logged_m, run.poses.num_rows - len(frames))
+
+    @property
+    def magnification(self) -> float:
+        """The round factor at which the shifts in plan can be seen on a map."""
+        usual_m = float(np.quantile(np.linalg.norm(self.shift_m[:, :2], axis=1), 0.9))
+        width_m = float(np.ptp(self.adjusted_m[:, :2], axis=0).max())
+        return round_up(max(_DRAWN_SHARE * width_m / usual_m, 1.0)) if usual_m else 1.0
+
+    @property
+    def lines_m(self) -> Floats:
+        """(2, n, 3) from each adjusted position towards the logged one, magnified, in plan."""
+        return np.stack([self.adjusted_m, self.adjusted_m - self.magnification * self.shift_m * (1.0, 1.0, 0.0)])
+
+    @property
+    def caption(self) -> str:
+        """How to read these lines."""
+        return f"Dots are adjusted cameras. Their lines point to the logged positions, at {self.magnification:g} : 1."

@@ -1,0 +1,98 @@
+"""The summary, the page, the PDF and the JSON of a run have the same figures."""
+
+import html
+import json
+import re
+from importlib.metadata import version
+
+import numpy as np
+import pandas as pd
+import pypdfium2
+import pytest
+
+from tests.support.flights import copied, epitransfer
+
+LABELS = {
+    "horizontal": "Absolute horizontal",
+    "vertical": "Absolute vertical",
+    "within": "Relative vertical",
+    "shape": "Shape",
+    "local": "Noise",
+    "scale": "Scale",
+    "depth": "Depth on the ray",
+}
+# Each changes the text of the example's workflow.
+RUNS = {
+    "LiDAR and checkpoints": (r"\[report\]", "[report]\n[accept]\nvertical_m = 9.0"),
+    "LiDAR alone": (r"control_.*", ""),
+    "a part": (r"\*\.laz(.*\n)*control_h.*", 'tile_west.laz"'),
+    "no reference": (r"(?s)\[score\].*", "[report]"),
+    "as logged": ('"flight"', '"none"'),
+    "control points": (
+        r"(?s)mode =.*",
+        'control_points = "gcp_list.txt"\ncontrol_height_datum = "navd88"\n[depth]\n[fuse]\n[report]',
+    ),
+}
+
+
+def succeed(*words):
+    done = epitransfer(*words)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def check_cell(cell, figure):
+    """To half of its last digit."""
+    if figure is None:
+        assert cell in {"unknown", "not measured"}
+        return
+    number = re.search(r"[\d.]+", cell)[0]
+    value = abs(figure["value"]) * (100.0 if figure["is_share"] else 1.0)
+    if cell.startswith("under"):
+        assert value < float(number)
+    else:
+        assert float(number) == pytest.approx(value, abs=0.501 * 0.1 ** len(number.partition(".")[2]))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", RUNS)
+def test_all_outputs_of_a_run_agree(small_flight, small_run, tmp_path, name):
+    workflow = re.sub(*RUNS[name], (small_flight / "workflow.toml").read_text("utf-8"))
+    (tmp_path / "a.toml").write_text(
+        re.sub('"(photos|lidar|gcp)', rf'"{small_flight.as_posix()}/\1', workflow), "utf-8"
+    )
+    run = copied(small_run, tmp_path / "run")
+    said = succeed("run", tmp_path / "a.toml", "--out", run, "--jobs", 1)
+    succeed("export", run, "--product", "report", "--to", tmp_path / "a.pdf", "--jobs", 1)
+    status = json.loads(succeed("status", run, "--json"))
+    source = (run / "report/index.html").read_text("utf-8")
+    page = " ".join(html.unescape(re.sub(r"(?s)<script.*?</script>|<[^<>]*>", " ", source)).split())
+    pdf = " ".join(
+        word
+        for sheet in pypdfium2.PdfDocument(tmp_path / "a.pdf")
+        for word in sheet.get_textpage().get_text_range().split()
+    )
+
+    figures = status["assessment"]
+    measured = {"depth": figures["relative_depth"]} | figures["measured"]
+    shared = [f"Verdict: {status['verdict']}.", f"EpiTransfer {version('epitransfer')}", "EPSG:32617+5703"]
+    for key, label in LABELS.items():
+        cells = re.search(rf"(?m)^  {label}   +(.*?)   +(.*)", said).groups()
+        check_cell(cells[0], figures["predicted"].get(key))
+        check_cell(cells[1], measured.get(key))
+        shared.append(" ".join([label, *cells]))
+    if name != "as logged":
+        adjusted, logged = (
+            pd.read_parquet(run / f"{table}.parquet").set_index("frame_id").up_m for table in ("poses", "frames")
+        )
+        rms = re.search(r"Adjusted minus logged.*?(RMS \S+ \S+ (\S+))", page)
+        assert float(rms[2]) == pytest.approx(np.sqrt(np.mean((adjusted - logged) ** 2)), rel=0.01)
+        shared.append(rms[1])
+    shared += [remark["text"].partition(". ")[0] for remark in figures["remarks"]]
+    for text in (page, pdf):
+        assert [words for words in shared if words not in text] == []
+        assert {*re.findall(r"(\d+) % of the site has measured", text)} == {
+            f"{100 * status['gaps']['with_points']:.0f}"
+        }
+    assert (status["acceptance"] or "") in pdf
+    assert str(small_flight) not in source + pdf

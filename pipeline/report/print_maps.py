@@ -27,6 +27,7 @@ from pipeline.report.run_data import RunData, checkpoint_places, control_point_p
 _BAR_SHARE, _TICK_SHARE = 0.12, 0.18
 # Of the longer side; with fewer, edges look jagged.
 _LEAST_PX = 700
+_MARGIN_PX = 30
 # More names would hide the map.
 _MOST_NAMES = 40
 
@@ -62,8 +63,22 @@ def clip_layer(layer: MapLayer, areas: Sequence[Area]) -> MapLayer:
     return replace(layer, picture=clipped, area_m2=float(share) * layer.area_m2)
 
 
+def _widen_layer(layer: MapLayer, places: Floats) -> MapLayer:
+    """The layer with an empty margin that takes in places (n, 2), such as cameras that look at it from the side."""
+    corners = np.vstack([np.reshape(layer.grid.box, (2, 2)), places])
+    grid = Grid.covering((*corners.min(axis=0), *corners.max(axis=0)), layer.grid.cell).padded(_MARGIN_PX)
+    west, _, _, north = np.subtract(layer.grid.box, grid.box) / grid.cell
+    picture = Image.new("RGBA", (grid.columns, grid.rows))
+    picture.paste(Image.fromarray(require(layer.picture)), (round(west), round(-north)))
+    return replace(layer, grid=grid, picture=np.asarray(picture))
+
+
 def write_print_map(run: RunData, layer: MapLayer, outlines: Sequence[Area], file: Path) -> dict[str, Any]:
     """Writes the picture as a JPEG. Returns what report.typ draws on it, in shares of its width and height."""
+    # Cameras would give away the flight beyond an area.
+    shifts = CameraShifts.of(run) if layer.name in {"overlap", "points"} and run.area is None else None
+    if shifts:
+        layer = _widen_layer(layer, run.map_frame.from_enu(shifts.adjusted_m)[:, :2])
     grid, picture, points = layer.grid, require(layer.picture), require(run.points)
     colours = np.where(picture[..., 3:] > 0, picture[..., :3], np.uint8(255))
     for overlay in run.overlays:
@@ -90,8 +105,6 @@ def write_print_map(run: RunData, layer: MapLayer, outlines: Sequence[Area], fil
     names = [(name, shares(at)) for name, at in surveyed.items()] if len(surveyed) <= _MOST_NAMES else []
     if len(outlines) <= _MOST_NAMES:
         names += [(one.name, shares(np.array(one.polygon.point_on_surface().coords[0]))) for one in outlines]
-    # Cameras would give away the flight beyond an area.
-    shifts = CameraShifts.of(run) if layer.name in {"overlap", "points"} and run.area is None else None
     return {
         "cameras": shares(run.map_frame.from_enu(shifts.lines_m).swapaxes(0, 1)) if shifts else [],
         "camera_caption": shifts.caption if shifts else "",

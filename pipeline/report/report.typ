@@ -108,7 +108,7 @@
 #let numbers(one) = {
   set text(size: 8.5pt)
   table(
-    columns: (if one.head.len() > 4 { 36mm } else { 2fr }, ..(1fr,) * (one.head.len() - 1)),
+    columns: (if one.head.len() > 4 { if one.texts.len() > 0 { 62mm } else { 36mm } } else { 2fr }, ..(1fr,) * (one.head.len() - 1)),
     inset: (x: 3pt, y: 3.2pt), stroke: (_, y) => (bottom: 0.5pt + if y == 0 { soft } else { rule }),
     align: (x, y) => (if x == 0 or x in one.texts { left } else { right }) + (if y == 0 { bottom } else { top }),
     table.header(..one.head.map(small)), ..one.rows.flatten(),
@@ -152,7 +152,7 @@
 #for map in report.maps.slice(1) {
   block(breakable: false, above: 7mm, {
     heading(map.heading)
-    site-map(map, (width: 176mm, height: 100mm))
+    site-map(map, (width: 176mm, height: 85mm))
   })
 }
 #for one in report.tables.slice(body) { titled(one) }

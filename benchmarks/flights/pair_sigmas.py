@@ -32,7 +32,7 @@ def _compare_pair(run: epitransfer.Run, flight: Flight, pair: FramePair) -> Floa
     logged = (flight.logged_poses[name] for name in (pair.ref, pair.src))
     poses = (epitransfer.CameraPose(pose.rotation, pose.centre) for pose in logged)
     lens = {"sigma_focal": 0.03, "sigma_centre_px": 0.01 * camera.width, "sigma_distortion_px": 0.01 * camera.width}
-    found = epitransfer.depth_from_pair(*images, camera, *poses, sigma_m=0.2, sigma_deg=1.0, **lens)
+    found = epitransfer.depth_from_pair(*images, camera, *poses, sigma_m=0.15, sigma_deg=1.0, **lens)
     pixels, adjusted_m, _ = run.sparse_depths(pair.ref)
     apart_px, rows = cKDTree(pixels).query(found.pixels)
     shares = np.array([found.depth_m - adjusted_m[rows], found.sigma_m]) / adjusted_m[rows]

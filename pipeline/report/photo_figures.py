@@ -288,10 +288,11 @@ def degeneracy_figures(run: RunData) -> list[Figure]:
     """For each method, where it masks depths near the epipole or the trifocal plane, in one pair."""
     scores: dict[tuple[Path, str], int] = {}
     for file in run.depth_counts:
-        for (pair_id, reason), count in count_rows(file, ("pair_id", "reason")).items():
+        counts = count_rows(file, ("pair_id", "method", "reason"))
+        for (pair_id, method, reason), count in counts.items():
             if reason in _DEGENERATE_COLOURS:
-                # A pair with both reasons shows more than one that is masked all over.
-                scores[file, pair_id] = scores.get((file, pair_id), 1) * count
+                # A band only shows between kept depths, and not in a pair that is masked all over.
+                scores[file, pair_id] = scores.get((file, pair_id), 0) + min(count, counts[pair_id, method, ""])
     if not scores:
         return []
     file, pair_id = max(scores, key=scores.__getitem__)

@@ -236,11 +236,11 @@ def test_a_loose_map_says_how_loose_and_names_no_reference() -> None:
     text = describe_accuracy(_records(ingest=_NOISY))
     assert all(words in text for words in ("35 m off", "14.0 %", "3.8 degrees"))
     # The sigmas of such a map include its size and its tilt.
-    assert "with tilt: not measured (predicted: 0." in text
+    assert "Relative vertical: not measured (predicted: 0." in text
     assert "refine.reference" not in text
 
 
 def test_a_predicted_worst_case_never_follows_a_larger_measured_error():
     error_m = 1.5 * _GOOD["fuse"]["accuracy"]["worst_m"]
     told = describe_accuracy(_records(score={"heights": {"sigma_m": error_m}}))
-    assert ("with tilt: not measured" in told, "worst 5 %" in told) == (False, False)
+    assert ("Relative vertical: not measured" in told, "worst 5 %" in told) == (False, False)

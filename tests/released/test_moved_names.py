@@ -37,7 +37,8 @@ def test_the_table_leads_from_released_places_to_the_same_objects_in_todays():
     for old, new in MOVED.items():
         module, _, name = old.partition(":")
         assert not name or name in RELEASED[module], old
-        assert (PROJECT / f"{new.partition(':')[0].replace('.', '/')}.py").is_file(), new
+        source = PROJECT / new.partition(":")[0].replace(".", "/")
+        assert source.with_suffix(".py").is_file() or (source / "__init__.py").is_file(), new
         if not name and not (PROJECT / module.replace(".", "/")).is_dir():
             assert importlib.import_module(old) is importlib.import_module(new)
         elif name:

@@ -305,7 +305,12 @@ def test_hostile_names_stay_text(told: Mapping[str, Any]) -> None:
 def test_the_numbers_are_those_of_the_scores(small: RunData, told: Mapping[str, Any]) -> None:
     assert small.metrics is not None
     card = next(card for card in headline(told) if "AbsRel" in card.what)
-    assert card.value == f"{100.0 * small.metrics['methods']['epitransfer']['all']['abs_rel']:#.2g} %"
+    registered, delivered = (
+        f"{100.0 * small.metrics[key]['methods']['epitransfer']['all']['abs_rel']:#.2g} %"
+        for key in ("registered", "without_control")
+    )
+    assert card.value == registered
+    assert card.detail.endswith(f"as delivered {delivered}")
     assert told["came_out"]["points"]["n"] == small.records["fuse"]["outputs"]["points"]["rows"]
 
 
@@ -620,7 +625,7 @@ def test_the_answer_comes_from_the_flight_itself_or_from_a_reference() -> None:
         "score": {"facts": {"heights": {"shift_m": -1.234, "sigma_m": 0.05, "wrong_share": 0.0004}}},
     }
     told = describe_accuracy(measured)
-    assert "with tilt: 0.050 m (predicted: 0.008 m)." in told
+    assert "Relative vertical: 0.050 m (predicted: 0.008 m)." in told
     assert "1.2 m too low" in told
     assert "Less than 0.1 % of the heights are off by more than 1 m" in told
 

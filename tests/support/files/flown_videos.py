@@ -66,19 +66,19 @@ def _ground() -> np.ndarray:
 
 def write_flown_video(
     path: Path, picture: Callable[[float], np.ndarray], first_s: float, last_s: float, *, speed: float = 1.0,
-    inside: Callable[[float], str] | None = None, created: str = "",
+    inside: Callable[[float], str] | None = None, created: str = "", rate_hz: int = RATE_HZ,
 ) -> Path:  # fmt: skip
     """A video of a part of a flight; `inside` gives the text of a subtitle track, once a second."""
     with av.open(str(path), "w") as container:
         if created:
             container.metadata["creation_time"] = created
-        stream = container.add_stream("mpeg4", rate=RATE_HZ)
+        stream = container.add_stream("mpeg4", rate=rate_hz)
         stream.height, stream.width = picture(first_s).shape
         stream.pix_fmt, stream.bit_rate = "yuv420p", 4_000_000
         if inside:
             track = container.add_mux_stream("mov_text")
             track.time_base = Fraction(1, 1000)
-        for time_s in np.arange(first_s, last_s - 1e-6, speed / RATE_HZ).tolist():
+        for time_s in np.arange(first_s, last_s - 1e-6, speed / rate_hz).tolist():
             container.mux(stream.encode(av.VideoFrame.from_ndarray(picture(time_s), format="gray")))
         container.mux(stream.encode())
         for second in range(round(last_s - first_s)) if inside else ():

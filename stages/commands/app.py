@@ -209,8 +209,10 @@ def run(arguments: list[str]) -> int:
         return copy_context().run(_run_command, arguments)[0]
     with redirect_stdout(io.StringIO()) as printed:
         code, error = copy_context().run(_run_command, arguments)
+    command = next((word for word in arguments if word in COMMANDS), "")
     try:
-        typer.echo(compose_answer(printed.getvalue(), code, error))
+        if answer := compose_answer(command, printed.getvalue(), code, error):
+            typer.echo(answer)
     except OSError as failure:
         return _print_failure(failure)[0]
     return code

@@ -38,6 +38,11 @@ def test_an_error_is_an_answer_too(words, code, tmp_path):
     assert (answer["error"]["code"], answer["exit_code"]) == (code, done.returncode)
 
 
+def test_a_bad_file_gets_no_answer_that_a_program_could_take_for_its_result(tmp_path):
+    done = epitransfer("ingest", "run", "--photos", "nowhere", "--json", cwd=tmp_path)
+    assert (done.returncode, done.stdout) == (3, "")
+
+
 def test_inspect_leaves_out_what_a_log_does_not_know(small_flight):
     (log,) = answer("inspect", small_flight / "logs" / "flight.BIN")["sources"]
     assert log["positions"]

@@ -99,7 +99,7 @@ def test_the_report_leaves_the_results(name: str, capsys: Capture, monkeypatch: 
     assert changed == {"manifest.json", "report/index.html"}
     assert after["report/with_photos.html"] == b"with photos"
     page = Path(name, "report/index.html").read_text(encoding="utf-8")
-    assert f"{stored_points(name).num_rows:,} over" in page
+    assert f"<dt>Points</dt><dd>{stored_points(name).num_rows:,}, " in page
     assert ("mean relative depth error" in page) == name.endswith("scored")
     assert ("do not include those of the lens" in page) == name.startswith("054fd56")
     manifest = json.loads(after["manifest.json"])

@@ -17,6 +17,7 @@ from pydantic import ValidationError
 
 from pipeline.engine.executors import Executor, ProcessExecutor, SerialExecutor
 from pipeline.engine.stage import Context
+from pipeline.engine.tables import read_table
 from pipeline.flight import (
     Flight,
     camera_poses_from_table,
@@ -73,14 +74,10 @@ class FakeContext:
 
     def output_path(self, name: str) -> Path:
         assert name in STAGE.outputs
-        (self.folder / name).mkdir(exist_ok=True)
         return self.folder / name
 
     def write(self, name: str, table: pa.Table) -> None:
         self.written[name] = table
-
-    def write_batches(self, name: str, pieces: Iterable[pa.Table]) -> None:
-        self.written[name] = pa.concat_tables(pieces)
 
     @property
     def scratch(self) -> Path:
@@ -147,6 +144,7 @@ def by_ref(tables: dict[str, pa.Table]) -> list[list[str]]:
 def refined(folder: Path, tables: dict[str, pa.Table], mode: str, executor: Executor | None = None) -> Refined:
     context = FakeContext(folder, tables, executor or SerialExecutor())
     said = STAGE.run(RefineConfig(mode=mode), context)
+    context.written["relative_poses"] = read_table(folder / "relative_poses", "relative_poses")
     return Refined(context.written, context.recorded, said)
 
 

@@ -231,6 +231,10 @@ def test_a_run_ends_with_its_verdict_short_lines_and_a_command_that_works(small_
     assert len(said.splitlines()) <= 22
     assert epitransfer("status", run, cwd=tmp_path).stdout.startswith(said)
     assert (tmp_path / re.search("Open (.*)", said)[1]).is_file()
+    assert "in workflow.toml, under [refine]: reference = " in said
+    # A run without a workflow file gets a command.
+    change_manifest(run, lambda found: found.pop("source"))
+    said = epitransfer("run", "--out", run, "--jobs", "1", cwd=tmp_path).stdout
     assert shlex.split(said.partition(" epitransfer ")[2])[:4] == ["run", "--out", "my run", "--reference"]
     said = epitransfer("run", "--out", run, "--set", "score=none", "--jobs", "1", cwd=tmp_path).stdout
     assert max(map(len, said.splitlines())) <= 80

@@ -21,6 +21,7 @@ from pipeline.geometry.rotations import (
 from pipeline.georeferencing.camera_pose import CameraPoses, camera_poses
 from pipeline.georeferencing.log_streams import FRD_FROM_FLU, Mount, select_streams
 from pipeline.georeferencing.photo_poses import LogStamp
+from pipeline.readers._stream_identity import StreamIdentity
 from pipeline.readers.flight_log import (
     ExposureStream,
     FixedTransform,
@@ -384,6 +385,7 @@ def test_each_camera_of_a_log_takes_the_angles_of_its_own_gimbal() -> None:
             for k in range(2)
         ]
         mounts = [attitudes("gimbal", pitch_deg=pitch, stream=f"MNT[{k}]") for k, pitch in enumerate((-90.0, -60.0))]
+        mounts = [replace(mount, identity=StreamIdentity("MNT", instance=str(k))) for k, mount in enumerate(mounts)]
         found = placed(
             photos(shots(), 37.0), log(exposures=tuple(events), attitudes=(attitudes(), *mounts)), mount=Mount()
         )

@@ -62,7 +62,7 @@ def extract_stream_images(
     filmed = [(number, source, source.images) for number, source in enumerate(sources) if source.images is not None]
     prefixes = frame_ids([source.video or source.streams.log.location for _, source, _ in filmed])
     for (number, source, stream), prefix in zip(filmed, prefixes, strict=True):
-        name = partial(_name_files, folder, prefix.replace("/", "_"))
+        name = partial(_name_files, folder, prefix.replace("/", "_"), ".jpg" if source.video else ".png")
         has_track = any(streams.track for streams in logs)
         centres_m = _locate_images(source.streams, stream, logs, clock_offset_s) if has_track else None
         if not source.video:
@@ -93,8 +93,8 @@ def check_stream_images(sources: Sequence[LogSource]) -> None:
             _locate_images(source.streams, stream, logs, 0.0)
 
 
-def _name_files(folder: Path, prefix: str, numbers: Ints) -> dict[int, Path]:
-    return {number: folder / f"{prefix}_{number:06d}.png" for number in numbers.tolist()}
+def _name_files(folder: Path, prefix: str, suffix: str, numbers: Ints) -> dict[int, Path]:
+    return {number: folder / f"{prefix}_{number:06d}{suffix}" for number in numbers.tolist()}
 
 
 def _write_from_bag(

@@ -169,7 +169,7 @@ def ingest(place: Path, **keys: Any) -> Recorder:
 
 def number(row: dict[str, Any]) -> int:
     """Which frame of the video a row says it is; it must be in the run's images."""
-    assert row["image"] == f"run://images/{row['frame_id']}.png"
+    assert row["image"] == f"run://images/{row['frame_id']}.jpg"
     name, _, digits = row["frame_id"].rpartition("_")
     assert (name, len(digits)) == ("DJI_0007", 6)
     return int(digits)

@@ -407,7 +407,6 @@ def build_flight_section(run: RunData) -> Section:
 
 def build_other_sections(run: RunData) -> list[Section]:
     """The sections below the summary; empty ones are left out."""
-    leading = run.metrics and run.metrics | (run.metrics.get("registered") or {})
     found = [
         _accuracy_section(run),
         Section("points", "3D view", "", figures=tuple(map_figures.cloud_figures(run))),
@@ -433,7 +432,7 @@ def build_other_sections(run: RunData) -> list[Section]:
             "uncertainty",
             "Uncertainty",
             "Are the errors as large as predicted? Sigma is the predicted standard deviation.",
-            figures=tuple(error_figures.calibration_figures(leading)) if leading else (),
+            figures=tuple(error_figures.calibration_figures(_without_shift(run.metrics))) if run.metrics else (),
         ),
         Section(
             "pairs",
@@ -458,6 +457,11 @@ def build_other_sections(run: RunData) -> list[Section]:
     hide = partial(hide_input_folders, records=run.records)
     shown = (section for section in found if section.tables or section.figures or section.rows or section.folded)
     return [replace(section, tables=hide(section.tables), folded=hide(section.folded)) for section in shown]
+
+
+def _without_shift(metrics: dict[str, Any]) -> dict[str, Any]:
+    """The metrics with the depth errors after the registration, if there is one."""
+    return metrics | (metrics.get("registered") or {})
 
 
 def _shifted_checkpoint_table(metrics: Mapping[str, Any]) -> ReportTable | None:
@@ -485,8 +489,10 @@ def _accuracy_section(run: RunData) -> Section:
     section = Section("accuracy", "Accuracy", "", tuple(filter(None, tables)), folded=(*variants, *lens_tables(run)))
     if not metrics:
         return section
-    leading = metrics | (metrics.get("registered") or {})
-    figures = (*error_figures.depth_error_figures(leading, random), *error_figures.error_map_figures(run))
+    figures = (
+        *error_figures.depth_error_figures(_without_shift(metrics), random),
+        *error_figures.error_map_figures(run),
+    )
     lead = "Depths compared with the reference. ↓: smaller is better, ↑: larger is better."
     return replace(section, lead=lead, figures=figures)
 

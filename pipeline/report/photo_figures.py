@@ -21,7 +21,7 @@ from PIL import Image, WebPImagePlugin  # noqa: F401 - without it, Pillow import
 from pipeline.depth.estimation import NEAR_EPIPOLE, NEAR_TRIFOCAL_PLANE
 from pipeline.engine.errors import InputError
 from pipeline.engine.run_folder import DENSE_DEPTH
-from pipeline.engine.tables import count_rows, read_table, table_errors
+from pipeline.engine.tables import read_table, table_errors
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geometry.arrays import Bools, Bytes, Floats
 from pipeline.images.cache import read_preview
@@ -287,12 +287,12 @@ def _panels(
 def degeneracy_figures(run: RunData) -> list[Figure]:
     """For each method, where it masks depths near the epipole or the trifocal plane, in one pair."""
     scores: dict[tuple[Path, str], int] = {}
-    for file in run.depth_counts:
-        counts = count_rows(file, ("pair_id", "method", "reason"))
-        for (pair_id, method, reason), count in counts.items():
+    for file, counts in run.depth_counts.items():
+        for (frame_id, pair_id, method, reason), count in counts.items():
             if reason in _DEGENERATE_COLOURS:
                 # A band only shows between kept depths, and not in a pair that is masked all over.
-                scores[file, pair_id] = scores.get((file, pair_id), 0) + min(count, counts[pair_id, method, ""])
+                kept = counts[frame_id, pair_id, method, ""]
+                scores[file, pair_id] = scores.get((file, pair_id), 0) + min(count, kept)
     if not scores:
         return []
     file, pair_id = max(scores, key=scores.__getitem__)

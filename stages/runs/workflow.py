@@ -160,6 +160,9 @@ def _configured_states(
         is_checked = needs_sources and state.status == "fresh" and name not in PRODUCTS
         if is_checked and (missing := complete.sections[name].find_missing_sources()):
             state = replace(state, status="stale", reason=f"changed: sources; gone: {', '.join(missing)}")
+        if state.status == "fresh" and name in folder.uncommitted_stages:
+            # The next command completes the commit, and so replaces the results that look fresh.
+            state = replace(state, status="stale", reason="a run was stopped while it replaced the results")
         if state.status == "fresh" and first:
             state = replace(state, status="stale", reason=f"{first} must run first")
         if state.status != "fresh":

@@ -8,9 +8,11 @@ import subprocess
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import NamedTuple
+from unittest import mock
 
 import pytest
 
+from pipeline.engine.run_folder import RunFolder
 from tests.support import fuzzing
 from tests.support.flights import epitransfer, tree
 from tests.support.interruptions import Killed, killed_at
@@ -135,6 +137,14 @@ def test_random_histories(small_flight, fresh, make, tmp_path):
         assert tree(site / "run/points") == tree(fresh(state) / "run/points"), history
         assert read_report(site) == read_report(fresh(state)), history
         shutil.rmtree(site)
+
+
+def test_a_commit_that_a_kill_left_pending_is_due(fresh, tmp_path):
+    site = copy_site(fresh(STATES[0]), tmp_path / "site")
+    with suppress(Killed), mock.patch.object(RunFolder, "_publish", side_effect=Killed):
+        epitransfer("fuse", "run", "--set", "fuse.voxel_m=2", "--jobs", 1, cwd=site)
+    states = epitransfer("status", "run", "--workflow", "flight.toml", "--check", cwd=site).stdout
+    assert re.search(r"(?m)^depth +fresh.*\nfuse +stale +a run was stopped", states)
 
 
 def test_a_map_that_fails_does_so_each_time_and_everywhere(fresh, make, tmp_path):

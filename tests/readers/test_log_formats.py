@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from pipeline.engine.errors import InputError
+from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.readers.files import find_logs, find_videos
 from pipeline.readers.log_formats import is_known_format, read_log
 from tests.support.ingesting import ingest
@@ -17,6 +17,8 @@ from tests.support.ingesting import ingest
     [
         ("a.BIN", b"", "E-LOG-04", "copy it again"),
         ("a.BIN", b"this is a text", "E-LOG-01", "begins with"),
+        ("a.json", b'[{"image": "a.jpg", "latitude": 47.1, "longitude": 8.2}]', "E-LOG-01", "is JSON"),
+        ("a.txt", b'{\n  "type": "FeatureCollection"\n}', "E-LOG-01", "is JSON"),
         ("a.MRK", b"1 2", "E-LOG-01", "folder of their photos"),
         ("metadata.yaml", b"a: 1", "E-LOG-01", "give the folder of the bag"),
         ("a.jpg", b"\xff\xd8\xff", "E-LOG-01", "--photos"),
@@ -53,6 +55,15 @@ def test_a_folder_with_a_broken_log_gives_the_others(small_flight: Path, tmp_pat
     assert {row["time_source"] for row in found.rows("frames")} == {"log event"}
     with pytest.raises(InputError, match="broken"):
         ingest(small_flight / "bare", logs=str(tmp_path / "broken.tlog"), camera=camera)
+
+
+@pytest.mark.costly
+def test_a_list_without_heights_is_refused_for_them(small_flight, tmp_path):
+    photos = sorted((small_flight / "bare").iterdir())
+    rows = [f"{photo.name},{37.0 + 1e-4 * number},-80.0" for number, photo in enumerate(photos)]
+    (tmp_path / "list.csv").write_text("\n".join(["image,latitude,longitude", *rows]))
+    with pytest.raises(MissingInformationError, match="the positions have no heights"):
+        ingest(small_flight / "bare", logs=str(tmp_path / "list.csv"))
 
 
 @pytest.mark.real

@@ -94,6 +94,11 @@ class VideoRecording:
         times = [file.frames.time_ns + round(at_s * NS_PER_S) for file, at_s in zip(self.files, starts_s, strict=True)]
         return replace(self.files[0].frames, time_ns=np.concatenate(times))
 
+    def count_keyframes(self, number: int) -> int:
+        """The frames up to this one at which a decoder can start. In a file without an index, all count."""
+        flags = [file.index.is_keyframe if file.index else np.ones(len(file.frames.time_ns)) for file in self.files]
+        return int(np.count_nonzero(np.concatenate(flags)[: number + 1]))
+
     def decode_frames(self, numbers: Ints) -> Iterator[tuple[int, DecodedFrame]]:
         """Yields frames by their ascending numbers. Damaged frames are skipped."""
         first = 0

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import pairwise
+from itertools import groupby, pairwise
 from pathlib import PurePath
 
 import numpy as np
@@ -198,7 +198,9 @@ def _measure_steps(work: Work, video: VideoRecording, track: LoggedTrack, option
     rows = [numbers[first : first + _ROW] for first in range(0, len(numbers) - 1, _ROW - 1)]
     count = min(len(rows), _ROWS_TO_SEARCH if video.spare_s and not video.lead_s else _ROWS_TO_CHECK)
     rows = [rows[k] for k in np.linspace(0, len(rows) - 1, count).round().astype(int)]
-    shards = work.map(partial(_link_rows, video, options), rows, shard=1, label="videos")
+    # Rows behind one keyframe share a decoder; each would otherwise decode the frames of those before it again.
+    groups = [list(group) for _, group in groupby(rows, key=lambda row: video.count_keyframes(row[0]))]
+    shards = work.map(partial(_link_rows, video, options), groups, shard=1, label="videos")
     links = [link for shard in shards for link in shard]
     cosines = [[_bend_cosine(links, k - back, k) for k in range(len(links))] for back in _BEND_STEPS]
     return _Steps(
@@ -219,17 +221,18 @@ def _bend_cosine(links: Sequence[Link], first: int, last: int) -> float:
     return float(direction @ links[last].direction)
 
 
-def _link_rows(video: VideoRecording, options: OrientationOptions, rows: Sequence[Ints]) -> list[Link]:
-    """Links each frame of one row to the frame before it."""
-    (numbers,) = rows
+def _link_rows(video: VideoRecording, options: OrientationOptions, groups: Sequence[Sequence[Ints]]) -> list[Link]:
+    """Links each frame to the frame before it in its row, for one group of rows."""
+    (rows,) = groups
     unknown = CameraPose(np.full((3, 3), np.nan), np.zeros(3))
     time_ns = video.images.time_ns
-    frames = []
-    for number, frame in video.decode_frames(numbers):
+    frames = {}
+    for number, frame in video.decode_frames(np.unique(np.concatenate(rows))):
         camera = video.camera_at(int(time_ns[number]), None).camera
         photo = LinkedPhoto(number, ImageFile("", ""), camera, unknown)
-        frames.append((photo, stretch_contrast(frame.to_grey(_SMALL_PX))))
-    return link_row(frames, options)
+        frames[number] = photo, stretch_contrast(frame.to_grey(_SMALL_PX))
+    decoded_rows = [[frames[number] for number in row if number in frames] for row in rows]
+    return [link for row in decoded_rows for link in link_row(row, options)]
 
 
 def _angles_rad(rotations: Floats) -> Floats:

@@ -38,7 +38,7 @@ from pipeline.report.page import (
     lens_tables,
 )
 from pipeline.report.print_maps import clip_layer, draw_points, enlarge_layer, write_print_map
-from pipeline.report.quality_checks import SERIOUS
+from pipeline.report.quality_checks import SERIOUS, WARNING_OF
 from pipeline.report.run_data import RunData, checkpoint_places, control_point_places, delivered_checkpoints
 from pipeline.report.summary import Numbers, Overview, build_overview, path_lines, report_numbers
 
@@ -160,14 +160,21 @@ def _legend(layer: MapLayer) -> dict[str, Any]:
 def _caution_tables(numbers: Numbers, acceptance: str, *, is_whole: bool) -> Iterator[ReportTable]:
     """The result of `[accept]`, and what to distrust. A finding comes without its remedy, which is for the operator."""
     rows = [("Acceptance", acceptance)] if acceptance else []
+    warnings = []
     holes = numbers["gaps"].list_issues() if numbers["gaps"] else []
     for issue in (*numbers["distrust"], *holes):
         finding = FINDINGS.get(issue.rule)
         # Reasons and warnings may name surveyed points beyond an area.
-        if is_whole or (finding and issue.rank != SERIOUS):
+        if not is_whole and (not finding or issue.rank == SERIOUS):
+            continue
+        if issue.rule.startswith(WARNING_OF):
+            warnings.append((f"Stage {issue.rule.removeprefix(WARNING_OF)}", issue.text))
+        else:
             rows.append((issue.rank.capitalize(), issue.text.removesuffix(finding.remedy if finding else "").strip()))
     if rows:
         yield ReportTable("Cautions", (), tuple(rows), texts=frozenset({1}))
+    if warnings:
+        yield ReportTable("Warnings to the operator", (), tuple(warnings), texts=frozenset({1}))
 
 
 def _volume_table(volumes: Sequence[Volume | SkippedOutline], *, with_sigmas: bool) -> ReportTable:

@@ -13,6 +13,8 @@ from pipeline.report.run_data import RunData
 
 # Serious are the reasons of the verdict, and nothing else.
 RANKS = SERIOUS, CAUTION, NOTE = ("serious", "caution", "note")
+# The rule of a warning is this, and the name of its stage.
+WARNING_OF = "warning of "
 
 Numbers = Mapping[str, Any]
 
@@ -58,7 +60,7 @@ def list_serious_issues(judgement: Judgement | None) -> list[QualityIssue]:
 def _stage_warnings(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     for stage, record in reversed([*run.records.items()]):
         for text in record.get("warnings", []):
-            yield QualityIssue(f"warning of {stage}", CAUTION, text[:1].upper() + text[1:])
+            yield QualityIssue(WARNING_OF + stage, CAUTION, text[:1].upper() + text[1:])
         if stage != "ingest" and (items := record.get("items") or {}).get("failed"):
             text = f"{items['failed']} of {items['total']} items failed in {stage}."
             yield QualityIssue("failed items", CAUTION, text)

@@ -152,7 +152,8 @@
 #for map in report.maps.slice(1) {
   block(breakable: false, above: 7mm, {
     heading(map.heading)
-    site-map(map, (width: 176mm, height: 85mm))
+    // Names would hide a small map; the first one has them.
+    site-map((..map, names: ()), (width: 176mm, height: 85mm))
   })
 }
 #for one in report.tables.slice(body) { titled(one) }

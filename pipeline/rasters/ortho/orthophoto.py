@@ -121,7 +121,8 @@ class OrthophotoSummary:
     def __str__(self) -> str:
         return (
             f"orthophoto of {pluralize(self.photos, 'photo')}, {self.grid.columns} by {self.grid.rows} cells of "
-            f"{self.cell_m:.3g} m, horizontal sigma typically {self.sigma_m:.2g} m; {self.coverage}"
+            f"{self.cell_m:.3g} m, horizontal sigma typically {self.sigma_m:.2g} m; "
+            f"in the grid of the surface, {self.coverage}"
         ) + (f"; mended in {pluralize(self.patches, 'outline')}" if self.patches else "")
 
 

@@ -108,7 +108,7 @@ def _list_times(streams: LogStreams, images: Images) -> Nanoseconds:
 def estimate_mounts(
     work: Work, sources: Sequence[LogSource], images: Images, oriented: OrientedTables
 ) -> list[LogSource] | None:
-    """The sources with the boresights that the photos show; None if no local poses need record.
+    """The sources with the boresights that the photos show; None if no local poses need one.
 
     With GNSS, the attitudes from the photos are better than the logged ones, and stay.
     """
@@ -130,7 +130,7 @@ def estimate_mounts(
         ahead = _find_poses(replace(streams, body_from_camera=np.eye(3)), taken).rotation
         if (mount := fit_boresight(ahead @ FRD_FROM_RDF.T, seen @ FRD_FROM_RDF.T)) is None:
             continue
-        # The adjustment has record correction for all bags, so those of record rig must start from record mount.
+        # The adjustment has one correction for all bags, so those of one rig must start from one mount.
         mount = next((other for other in estimated if np.allclose(other, mount, atol=_SAME_RIG_RAD)), mount)
         rig = source.rig.with_value("boresight", describe_boresight(mount), RigOrigin.PHOTOS)
         if streams.local is None:
@@ -185,7 +185,7 @@ def keep_rigs(sources: Sequence[LogSource]) -> IngestFacts:
             mounts.append(RigidMount(angles_deg=angles_deg, lever_arm_m=lever_m, delay_s=streams.offsets.delay_s))
     is_estimated = any(source.streams.offsets.boresight_sigma_rad for source in sources)
     if is_estimated and any(mount != mounts[0] for mount in mounts):
-        conflicts.append(RigConflict(text="the bags have different mounts, but share record estimate of it"))
+        conflicts.append(RigConflict(text="the bags have different mounts, but share one estimate of it"))
     facts = {"rigs": rows, "rig_conflicts": conflicts, "rigid_mount": mounts[0] if mounts else None}
     return IngestFacts.of({name: value for name, value in facts.items() if value})
 

@@ -10,6 +10,8 @@ import pickle
 import shutil
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from unittest import mock
 
@@ -24,12 +26,14 @@ from pipeline.flight import camera_poses_from_table
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
-from pipeline.steps import ingest
 from tests.support.files.tag_damages import write_damaged
 from tests.support.flights import SMALL
 from tests.support.scenes.repeated_rows import FLYING_M, Positions, Rows
 from tests.support.scenes.street_photos import walk_along, write_street
 from tests.support.scenes.survey_photos import write_survey
+
+# The module that calls the orientation. The replay also runs the code of earlier commits.
+ingest = import_module("pipeline.steps.ingest" if find_spec("pipeline.steps") else "stages.ingest")
 
 _SHARED = {
     "park": "cases/flights/solar_park_refused/photos",

@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 from filelock import FileLock
 
 from benchmarks.replay.cases import damage_log, select_photos
-from benchmarks.replay.photo_sets import TruePoses, open_set
+from benchmarks.replay.photo_sets import TruePoses, ingest, open_set
 from benchmarks.rules.suite import run_command
 from pipeline.depth.estimation import label_parts
 from pipeline.engine.facts import require
@@ -35,7 +35,6 @@ from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.oriented_tables import OrientedTables, orient_tables
 from pipeline.orientation.view_graph import ViewGraph
 from pipeline.readers.photos.photo_records import PhotoRecord
-from pipeline.steps import ingest
 
 # A photo is joined wrongly if it is off by this share of the scene's distance, or its optical axis by this angle.
 _WRONG_SHARE, _WRONG_DEG = 0.15, 10.0

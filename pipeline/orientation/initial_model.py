@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import compress
@@ -9,6 +10,7 @@ from itertools import compress
 import numpy as np
 
 from pipeline.flight import Flight
+from pipeline.geometry.arrays import Ints
 from pipeline.orientation._planar_ambiguity import choose_poses_by_positions
 from pipeline.orientation.link_checks import choose_twins, count_votes, screen_links
 from pipeline.orientation.links import Link
@@ -19,7 +21,7 @@ from pipeline.orientation.pair_search import match_left_over
 from pipeline.orientation.parts import find_position_sigma, fit_parts, stack_poses
 from pipeline.orientation.reconstruction import Reconstruction
 from pipeline.orientation.repeated_scenes import match_by_log
-from pipeline.orientation.view_graph import ViewGraph
+from pipeline.orientation.view_graph import ViewGraph, link_ends
 
 
 def start_reconstruction(graph: ViewGraph, log: Flight) -> Reconstruction:
@@ -100,4 +102,17 @@ def _start_calibrated(graph: ViewGraph, rough: Reconstruction) -> Reconstruction
     if rough.poses and not model.poses:
         return rough
     model = replace(model, log=log, focal_sigmas=rough.focal_sigmas, is_repeated=rough.is_repeated)
-    return adjust_model(graph.context, model, links, graph.options)
+    adjusted = adjust_model(graph.context, model, links, graph.options)
+    # The filters admit links after the adjustment. One that closes a loop may be all that gives a piece its scale.
+    if _closes_loop(link_ends(model.links), link_ends(adjusted.links)):
+        return replace(adjusted, is_settled=False)
+    return adjusted
+
+
+def _closes_loop(before: Ints, after: Ints) -> bool:
+    """Whether one of the links `after` (m, 2) joins photos that were more than two links apart `before`."""
+    neighbourhoods: dict[int, set[int]] = defaultdict(set)
+    for ends in before.tolist():
+        for photo in ends:
+            neighbourhoods[photo].update(ends)
+    return any(neighbourhoods[ref].isdisjoint(neighbourhoods[src]) for ref, src in after.tolist())

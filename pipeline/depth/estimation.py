@@ -146,16 +146,26 @@ def measure_parts(kept_by_pair: Mapping[tuple[str, str], int], joints: Sequence[
     return sorted(Counter(label_parts(kept_by_pair, joints).values()).values(), reverse=True)
 
 
-def count_hinged_photos(kept_by_pair: Mapping[tuple[str, str], int], joints: Sequence[Sequence[str]] = ()) -> int:
-    """The photos of the largest part that hang on single pairs. Such a joint leaves their size to the positions."""
+def count_hinged_photos(
+    kept_by_pair: Mapping[tuple[str, str], int],
+    joints: Sequence[Sequence[str]] = (),
+    far_by_pair: Mapping[tuple[str, str], int] | None = None,
+) -> int:
+    """The photos of the largest part that hang on single pairs. Such a joint leaves their size to the positions.
+
+    The far ones among the kept depths close no loop: a skyline fixes the rotation of a pair, but hardly its baseline.
+    """
     if not (part_of := label_parts(kept_by_pair, joints)):
         return 0
     ((largest, size),) = Counter(part_of.values()).most_common(1)
-    pairs = [*_list_mapping_pairs(kept_by_pair), *joints]
-    of_any_photo = label_named_components(pairs)
-    names, ends = np.unique([pair for pair in pairs if of_any_photo[pair[0]] == largest], return_inverse=True)
+    of_any_photo = label_named_components([*_list_mapping_pairs(kept_by_pair), *joints])
+    near_by_pair = Counter(kept_by_pair) - Counter(far_by_pair)
+    pairs = [pair for pair in (*_list_mapping_pairs(near_by_pair), *joints) if of_any_photo[pair[0]] == largest]
+    if not pairs:
+        return size - 1
+    names, ends = np.unique(pairs, return_inverse=True)
     loops = label_loops(ends.reshape(-1, 2), len(names))
-    return size - int(np.bincount(loops[np.isin(names, list(part_of))]).max())
+    return size - int(np.bincount(loops[np.isin(names, list(part_of))]).max(initial=1))
 
 
 def label_parts(kept_by_pair: Mapping[tuple[str, str], int], joints: Sequence[Sequence[str]] = ()) -> dict[str, int]:

@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.depth._completion.corners import list_tracked_corners
-from pipeline.depth._completion.far_depths import measure_farthest
+from pipeline.depth._completion.far_depths import FarDepths, find_far_depths
 from pipeline.depth._completion.options import COMPLETION_OPTIONS
 from pipeline.depth._completion.search import SearchPlan
 from pipeline.depth._completion.views import label_places, list_candidates
@@ -103,7 +103,8 @@ def transfer_depths(
     n_kept, rejected = _count_depths(folders.depths, options.methods[0])
     if not n_kept:
         raise explain_no_depths(rejected, usual_depth, plan.limits, is_adjusted=plan.cross_checked)
-    facts = _measure_coverage(inputs, folders.depths, options.methods[0]) | _measure_range(folders.depths, plan)
+    far = find_far_depths(folders.depths, plan.flight.cameras, plan.search.near_m) if plan.search else FarDepths()
+    facts = _measure_coverage(inputs, folders.depths, options.methods[0], far) | _measure_range(far, plan)
     return EstimatedDepths(
         n_kept=n_kept,
         rejected=rejected,
@@ -189,21 +190,21 @@ def _count_depths(depths: Path, method: str) -> tuple[int, dict[str, int]]:
     }
 
 
-def _measure_range(depths: Path, plan: DepthInputs) -> DepthFacts:
+def _measure_range(far: FarDepths, plan: DepthInputs) -> DepthFacts:
     """The usual or given range, or that of the farthest kept depth beyond it."""
     if plan.search is None:
         return DepthFacts(range_m=plan.limits.max_range_m)
-    farthest_m = measure_farthest(depths, plan.flight.cameras)
-    if farthest_m <= plan.search.near_m:
+    if not far.counts:
         return DepthFacts(range_m=plan.search.near_m)
-    return DepthFacts(range_m=two_digits(_ROUNDING_ROOM * farthest_m), near_m=plan.search.near_m)
+    return DepthFacts(range_m=two_digits(_ROUNDING_ROOM * far.farthest_m), near_m=plan.search.near_m)
 
 
-def _measure_coverage(inputs: OrientedMatches, depths: Path, method: str) -> DepthFacts:
+def _measure_coverage(inputs: OrientedMatches, depths: Path, method: str, far: FarDepths) -> DepthFacts:
     """How much of the flight became a map, how its photos lie, and the image size that residuals refer to."""
     flight = inputs.flight
     counts = count_rows(depths, ("pair_id", "method", "kept"))
     kept = {(pair.ref, pair.src): counts[name, method, True] for name, pair in flight.pairs.items()}
+    far_by_pair = {(pair.ref, pair.src): far.counts[name, method] for name, pair in flight.pairs.items()}
     joints = inputs.refined.joints
     parts = measure_parts(kept, joints)
     distances_m = measure_distances(depths, method)
@@ -213,7 +214,7 @@ def _measure_coverage(inputs: OrientedMatches, depths: Path, method: str) -> Dep
         photos=inputs.n_photos,
         mapped=sum(parts),
         parts=parts,
-        hinged=count_hinged_photos(kept, joints),
+        hinged=count_hinged_photos(kept, joints, far_by_pair),
         long_side_px=long_side_px,
         distance_m=round(float(np.median([*distances_m.values()])), 3),
         beside_share=round(measure_beside_share(flight, kept, distances_m, joints), 3),

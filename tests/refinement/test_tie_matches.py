@@ -48,3 +48,10 @@ def test_oblique_photos_stay_joined_to_nadir_ones_without_a_pair_for_depth(tmp_p
     assert any(ref >= "08" > src for ref, src in facts.refine.joints)
     errors_m, sigmas_m = measure_errors(tmp_path / "run", "oblique", 0)
     assert np.mean(np.abs(errors_m) < 3.0 * sigmas_m) > 0.95
+
+
+@pytest.mark.parametrize(("far", "hinged"), [(0, 0), (50, 0), (90, 3)])
+def test_depths_on_the_skyline_close_no_loop(far, hinged):
+    two_triangles = ["ab", "bc", "ca", "xy", "yz", "zx"]
+    kept = {tuple(pair): 100 for pair in [*two_triangles, "ax", "by"]}
+    assert count_hinged_photos(kept, far_by_pair={("b", "y"): far}) == hinged

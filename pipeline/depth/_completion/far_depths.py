@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import numpy as np
@@ -51,14 +53,28 @@ def _cut_off(found: MethodDepths, deepest_m: Floats) -> MethodDepths:
     return mask_depths(found, _REASONS[is_beyond.astype(np.int64)]) if is_beyond.any() else found
 
 
-def measure_farthest(depths: Path, cameras: Mapping[str, Camera]) -> float:
-    """The largest range of a kept depth, m; reads one file at a time."""
+@dataclass(frozen=True, slots=True)
+class FarDepths:
+    """The kept depths beyond the usual range."""
+
+    farthest_m: float = 0.0  # 0 without any
+    counts: Counter[tuple[str, str]] = field(default_factory=Counter)  # By pair_id and method
+
+
+def find_far_depths(depths: Path, cameras: Mapping[str, Camera], near_m: float) -> FarDepths:
+    """Reads one file at a time."""
     farthest_m = 0.0
+    counts: Counter[tuple[str, str]] = Counter()
+    columns = ["frame_id", "pair_id", "method", "u", "v", "depth_m", "kept"]
     for file in parquet_files(depths):
-        table = pq.ParquetFile(file).read(["frame_id", "u", "v", "depth_m", "kept"], use_threads=False)
+        table = pq.ParquetFile(file).read(columns, use_threads=False)
         kept = table.filter(table.column("kept"))
         values = numpy_columns(kept, ("u", "v", "depth_m"))
+        range_m = np.zeros(len(values))
         for frame, rows in row_runs(kept, "frame_id"):
-            range_m = values[rows, 2] * np.linalg.norm(cameras[frame].rays(values[rows, :2]), axis=1)
-            farthest_m = max(farthest_m, float(range_m.max()))
-    return farthest_m
+            range_m[rows] = values[rows, 2] * np.linalg.norm(cameras[frame].rays(values[rows, :2]), axis=1)
+        is_far = range_m > near_m
+        farthest_m = float(range_m[is_far].max(initial=farthest_m))
+        far = kept.filter(is_far)
+        counts.update(zip(far["pair_id"].to_pylist(), far["method"].to_pylist(), strict=True))
+    return FarDepths(farthest_m, counts)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from pydantic import Field
+from pydantic import Field, field_validator
 
 from pipeline.engine.stage import AutoDistance, StageConfig
 
@@ -38,3 +38,8 @@ class DepthConfig(StageConfig):
         description="Largest range of a kept depth; auto: 3.2 times the distance of the scene, and four times as far "
         "where a third photo confirms an accurate depth (m)",
     )
+
+    @field_validator("methods", mode="before")
+    @classmethod
+    def _list_single_method(cls, given: object) -> object:
+        return [given] if isinstance(given, str) else given

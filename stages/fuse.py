@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from pipeline.engine.facts import DepthFacts, FuseFacts, IngestFacts
+from pipeline.engine.facts import DepthFacts, FuseFacts, IngestFacts, require
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.fusion.flight_fusion import FusionFolders
@@ -64,7 +64,10 @@ def _load_transform(context: Context) -> FrameTransform:
 
 
 def _choose_tile(config: FuseConfig, context: Context) -> int:
-    tile_m = config.tile_m or choose_tile_size(context.facts_of(DepthFacts).distance_m)
+    depths = context.facts_of(DepthFacts)
+    # Without far depths, the range is only a limit.
+    farthest_m = require(depths.range_m) if depths.near_m else 0.0
+    tile_m = config.tile_m or choose_tile_size(depths.distance_m, farthest_m)
     return tile_m if config.fits_voxels(tile_m) else USUAL_TILE_M
 
 

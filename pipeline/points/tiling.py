@@ -13,17 +13,21 @@ from pipeline.geometry.groups import number_groups, rows_by_group
 
 USUAL_TILE_M = 100
 _BITS = 16
+# A photo reaches across at most so many tiles. Beyond that, each has a handful of points, and costs a whole file.
+_MOST_TILES_AWAY = 10
 
 
-def choose_tile_size(distance_m: float | None) -> int:
-    """The edge of the tiles for a scene that is so far from the photos, m.
+def choose_tile_size(distance_m: float | None, farthest_m: float = 0.0) -> int:
+    """The edge of the tiles for a scene at this median distance from the photos, with points up to `farthest_m`.
 
     It is the usual one, unless a photo would then cover hundreds of tiles, or a tile hundreds of photos.
     """
     if not distance_m:
         return USUAL_TILE_M
     least_m, most_m = (10 ** max(math.ceil(math.log10(share * distance_m)), 0) for share in (0.5, 2.0))
-    return int(min(max(USUAL_TILE_M, least_m), most_m))
+    tile_m = int(min(max(USUAL_TILE_M, least_m), most_m))
+    factor = next((factor for factor in (1, 2) if farthest_m <= _MOST_TILES_AWAY * factor * tile_m), 5)
+    return factor * tile_m
 
 
 def tile_corners(points: Floats, tile_m: int) -> Ints:

@@ -20,7 +20,7 @@ class FuseConfig(StageConfig):
     tile_m: Annotated[int, Field(gt=0)] | None = Field(
         None,
         description="Edge of an output tile, a multiple of voxel_m; default: 100 for a scene 5 to 200 m away, else a "
-        "power of ten that suits it (m)",
+        "power of ten that suits it; two or five times that if points lie over ten tiles from their photo (m)",
     )
 
     @model_validator(mode="after")

@@ -21,6 +21,11 @@ def test_tiles_follow_the_distance(distance_m, tile_m):
     assert choose_tile_size(distance_m) == tile_m
 
 
+@pytest.mark.parametrize(("farthest_m", "tile_m"), [(450.0, 100), (1000.0, 100), (1700.0, 200), (2500.0, 500)])
+def test_far_points_get_larger_tiles(farthest_m, tile_m):
+    assert choose_tile_size(190.0, farthest_m) == tile_m
+
+
 def map_scaled(flight, folder, scale):
     """The sizes of the map in the metres of the flight, and its number of tiles within the usual range."""
     (photos := folder / "photos").mkdir(parents=True)

@@ -78,9 +78,16 @@ def _is_plain(graph: ViewGraph, model: Reconstruction, overruled_share: float = 
     options = graph.options
     strong = [link for link in graph.list_links() if link.n_matches >= options.full_vote_matches]
     contradicted_share = max(model.contradicting, measure_unfit_share(model, strong, options))
-    keeps_positions = len(_list_overruled(model)) <= overruled_share * len(model.poses)
+    keeps_positions = _keeps_positions(model, overruled_share, options.other_flight_share)
     is_bent = _is_ambiguous(graph) and _measure_bend(model) > _BENT_SHARE
     return keeps_positions and not is_bent and contradicted_share <= options.other_flight_share
+
+
+def _keeps_positions(model: Reconstruction, overruled_share: float, unplaced_share: float) -> bool:
+    """A small part that is still a free network overrules nothing: its positions place it later."""
+    away = _list_overruled(model)
+    n_overruled = np.count_nonzero(model.is_held[away])
+    return n_overruled <= overruled_share * len(model.poses) and len(away) <= unplaced_share * len(model.poses)
 
 
 def _beats(rival: Reconstruction, plain: Reconstruction, options: OrientationOptions) -> bool:

@@ -1,6 +1,8 @@
 """Turns and hovers over a plane, with right positions and an unknown lens. The features are projections of points."""
 
 from dataclasses import replace
+from itertools import pairwise
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -8,15 +10,17 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.work import Work
-from pipeline.flight import Flight
+from pipeline.flight import FirstPose, Flight
 from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.geometry.poses import CameraPose, MeasuredPose
 from pipeline.images.image_files import ImageFile
 from pipeline.orientation._hover import check_baseline
+from pipeline.orientation._plain_model import _keeps_positions
 from pipeline.orientation.links import LinkFeatures
 from pipeline.orientation.log_checks import judge_log
 from pipeline.orientation.model import orient
 from pipeline.orientation.options import ALL_RULES
+from pipeline.orientation.reconstruction import Reconstruction
 from pipeline.orientation.zoom import separate_zoomed_photos
 from tests.support.scenes.feature_scenes import features
 from tests.support.scenes.survey_orientation import COMMON, OWN, attitude
@@ -102,6 +106,21 @@ def test_a_wrong_position_in_a_turn_is_still_found(orient_flight):
     found = orient_flight(truth, 1300.0, wrong_m={"f04": np.array([50.0, 30.0, 0.0])})
     assert list_replaced(found) == ["f04"]
     assert found.flight.first_poses["f04"].centre == pytest.approx(truth["f04"].centre, abs=2.0)
+
+
+@pytest.mark.parametrize(("parts", "is_kept"), [([[0, 1], range(2, 16)], True), ([range(16)], False)])
+def test_two_photos_far_from_their_positions_overrule_them_only_in_a_placed_part(parts, is_kept):
+    truth = fly([0] * 16)
+    logged = {name: MeasuredPose(pose.rotation, pose.centre, OWN, COMMON) for name, pose in truth.items()}
+    poses = {
+        k: FirstPose(pose.rotation, pose.centre + 50.0 * (k < 2), GUESS, HEIGHT_M, (True,) * 3)
+        for k, pose in enumerate(truth.values())
+    }
+    links = [SimpleNamespace(ref=ref, src=src, pair=(ref, src)) for part in parts for src, ref in pairwise(part)]
+    log = Flight(dict.fromkeys(truth), dict.fromkeys(truth, GUESS), logged)
+    model = Reconstruction(log, poses, links, noise_m=dict.fromkeys(range(2, 16), 0.5))
+    assert _keeps_positions(model, overruled_share=0.0, unplaced_share=0.15) == is_kept
+    assert not _keeps_positions(model, overruled_share=0.0, unplaced_share=0.1)
 
 
 @pytest.mark.slow

@@ -152,6 +152,10 @@ def _measure_tilt(path: str, options: AdjustmentOptions, _: Path) -> Figures:
     return dict(zip(("tilt deg", "stated deg"), adjust(options), strict=True))
 
 
+def _measure_drift(_case: str, options: AdjustmentOptions, _: Path) -> Figures:
+    return {"scale drift %": 100.0 * free_flights.drift_of_free_walk(options)}
+
+
 def _measure_wrong_photo(_case: str, options: AdjustmentOptions, _: Path) -> Figures:
     return {"pairs set aside": len(free_flights.adjust_mismatched_photo(options).wrong_pairs)}
 
@@ -206,6 +210,7 @@ _TRIALS = {
     "a generated photo whose six pairs disagree": Trial(["0"], _measure_wrong_photo),
     "a generated circle with sloping heights": Trial(["circle"], _measure_tilt),
     "a generated line with wiggles": Trial(["line"], _measure_tilt),
+    "a generated line without positions": Trial(["0"], _measure_drift),
     "two drones": _choose(damage="drones"),
     "one strip with a drifting barometer": Trial(["h20t-barometer"], _measure, _summarize),
     "a drifting compass": Trial(["h20t-compass", "chia-compass"], _measure, _summarize),
@@ -237,6 +242,7 @@ SUITE = Suite(
         "chance_squares": Evidence("rendered photos", {"a receiver that is only noisy": _SCALE}),
         "open_tilt_deg": Evidence("the sigma of a gimbal", {"`aos`": ["error m", "roll deg"]}),
         "open_boresight_share": Evidence("one rendered line", {"a generated line with wiggles": ["tilt deg"]}),
+        "initial_plan_slack": Evidence("five real sets", {"a generated line without positions": ["scale drift %"]}),
         "level_images": Evidence("a hover of AU-AIR", {"a generated circle with sloping heights": ["tilt deg"]}),
         "lost_photo_share": Evidence("no data", {"a generated photo whose six pairs disagree": ["pairs set aside"]}),
         "shutter_turn_share": Evidence("not recorded", {"all of `river`": ["residual px", "stated m"]}),

@@ -39,6 +39,7 @@ from pipeline.refinement.flight.bundle_problem import BundleProblem
 from pipeline.refinement.flight.cross_validation import compare_control, compare_points, leave_out_control
 from pipeline.refinement.flight.error_model import (
     FlightErrors,
+    choose_slack,
     find_error_modes,
     hold_open_tilt,
     scale_mode,
@@ -110,7 +111,7 @@ def _build(inputs: AdjustmentInputs, options: AdjustmentOptions, run: Map) -> _D
         further.append(vertical)
     sources = [inputs.sources[name] for name in log.priors] if inputs.sources else []
     problem = BundleProblem.from_flight(log, inputs.tracks, inputs.control, run, options, inputs.lengths)
-    problem = replace(problem, further=further, sources=sources)
+    problem = replace(problem, further=further, sources=sources, own_sigma=problem.own_sigma * choose_slack(problem))
     if steps := TakeoffSteps.of(problem, log):
         problem = steps.add_unknowns(problem)
     if inputs.control:
@@ -180,7 +181,8 @@ def _model_errors(inputs: AdjustmentInputs, design: _Design, solution: Solution)
     problem = solution.problem
     state = solution.state
     of_matches = require(solution.of_matches)
-    covariances = with_possible_drift(problem).covariances(state, of_matches)
+    in_place = replace(problem, own_sigma=problem.own_sigma / choose_slack(problem))
+    covariances = with_possible_drift(in_place).covariances(state, of_matches)
     tilts_rad = np.vstack([inputs.tilt_sigma_rad * np.eye(3)[:2], design.fixed_tilts_rad])
     modes = find_error_modes(problem, state, of_matches, covariances)
     modes += scale_mode(problem, state, inputs.scale_sigma) + tilt_modes(problem, state, tilts_rad)

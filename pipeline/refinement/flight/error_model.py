@@ -181,6 +181,16 @@ def hold_open_tilt(problem: BundleProblem, log: Flight) -> tuple[BundleProblem, 
     return replace(problem, own_sigma=own_sigma), (axes * np.sqrt(np.abs(variances))).T
 
 
+def choose_slack(problem: BundleProblem) -> Floats:
+    """(6,) factors for `own_sigma` that free the plan of a map whose positions are only those of the orientation.
+
+    They apply to the solution alone. In the stated errors, they would pass for an error of its place and scale.
+    """
+    has_positions = np.broadcast_to(problem.measured, (problem.n_frames, 6))[:, 3].any()
+    slack = 1.0 if has_positions else problem.options.initial_plan_slack
+    return np.array([1.0, 1.0, 1.0, slack, slack, 1.0])
+
+
 def tilt_modes(problem: BundleProblem, state: AdjustmentState, turns_rad: Floats) -> ErrorModes:
     """The errors of the vertical: the whole map turns through its middle by each rotation vector (k, 3), ENU."""
     turns = np.broadcast_to(turns_rad, (problem.n_frames, *turns_rad.shape))

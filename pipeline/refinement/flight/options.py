@@ -42,6 +42,9 @@ class AdjustmentOptions:
     # An angle of the boresight stays as given if the flight leaves more than this share of its sigma, as the roll about
     # one line does. It would only follow the wiggles of the positions. Its sigma stays in the stated errors.
     open_boresight_share: float = rule(0.95, off=np.inf)
+    # Without measured positions, the initial ones keep the map in place. In plan, their sigma is so many times larger,
+    # or the map would keep the scale drift of an uncalibrated lens. Their heights stay as firm, against doming.
+    initial_plan_slack: float = rule(10.0, off=1.0)
     # Without a logged tilt, a camera that keeps its roll while it turns shows the vertical.
     level_images: bool = rule(True, off=False)
     # Sigma of a camera's turn while a rolling shutter reads it, as a share of the noise of its attitude.

@@ -62,6 +62,12 @@ def test_level_images_outweigh_sloping_heights():
 
 
 @pytest.mark.slow
+def test_a_map_without_positions_does_not_keep_the_scale_drift_of_its_initial_poses():
+    assert abs(free_flights.drift_of_free_walk()) < 0.02
+    assert free_flights.drift_of_free_walk(replace(DEFAULT_OPTIONS, initial_plan_slack=1.0)) > 0.05
+
+
+@pytest.mark.slow
 def test_a_camera_that_sways_shows_no_vertical():
     unaided = free_flights.tilt_of_small_circle(replace(DEFAULT_OPTIONS, level_images=False), sway_deg=3.0)
     assert free_flights.tilt_of_small_circle(sway_deg=3.0) == pytest.approx(unaided)

@@ -5,6 +5,7 @@ from dataclasses import replace
 import numpy as np
 
 from pipeline.flight import FirstPose
+from pipeline.geometry.cameras import LensSigmas
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS
 from tests.support.scenes import refinement_scenes as scenes
 
@@ -48,6 +49,28 @@ def tilt_of_one_line(options=DEFAULT_OPTIONS):
     log = scenes.log_of(scenes.logged(truth, errors, common=common), pairs)
     matches = scenes.matches_by_pair(truth, pairs, np.random.default_rng(0), 100)
     return _measure_tilt(scenes.refined_flight(log, matches, options), truth)
+
+
+def drift_of_free_walk(options=DEFAULT_OPTIONS):
+    """No positions, and initial poses whose steps grow by a tenth along the line. The growth that remains."""
+    truth = scenes.straight(24)
+    centres = np.array([pose.centre for pose in truth.values()])
+    steps = np.diff(centres, axis=0, prepend=centres[:1]) * np.linspace(0.95, 1.05, len(truth))[:, None]
+    errors = scenes.Errors.none(len(truth))
+    errors.own[:, 3:] = centres[0] + np.cumsum(steps, axis=0) - centres
+    initial = scenes.logged(truth, errors, own=replace(scenes.OWN, position_m=np.full(3, 0.7)))
+    pairs = scenes.chained(list(truth))
+    log = with_first_poses(scenes.log_of(initial, pairs), initial, (True,) * 3)
+    log = replace(log, lens_sigmas=dict.fromkeys(truth, LensSigmas(0.04, 0.0002, 16.0, 48.0, 0.0)))
+    flight = scenes.refined_flight(
+        log, scenes.matches_by_pair(truth, pairs, np.random.default_rng(0), 30, 1.5), options
+    )
+    adjusted = np.array([flight.frames[name].placed.centre for name in truth])
+    first, last = (
+        np.linalg.norm(adjusted[end] - adjusted[start]) / np.linalg.norm(centres[end] - centres[start])
+        for start, end in ((0, 4), (-5, -1))
+    )
+    return last / first - 1.0
 
 
 def adjust_mismatched_photo(options=DEFAULT_OPTIONS):

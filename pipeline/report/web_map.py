@@ -14,6 +14,7 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.contours import Contours
 from pipeline.rasters.placed_photos import PlacedPhoto
 from pipeline.rasters.surface import Surface
+from pipeline.report._accuracy_table import ROWS
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer
 from pipeline.report.page import load_template
@@ -78,8 +79,8 @@ def write_pages(
     numbers, overview = printed.numbers, printed.overview
     # The whole table opens with a click.
     found = numbers["assessment"]
-    figures = {} if is_unusable(verdict) else {"Horizontal": found.horizontal, "Vertical": found.vertical}
-    errors = [f"{way} error: {one} ({found.describe_source(one)})." for way, one in figures.items() if one]
+    figures = {} if is_unusable(verdict) else {"horizontal": found.horizontal, "vertical": found.vertical}
+    errors = [f"{ROWS[name]} error: {one} ({found.describe_source(one)})." for name, one in figures.items() if one]
     site = site | {
         "outlines": [{"name": one.name, "rings": [ring.tolist() for ring in one.rings]} for one in options.outlines],
         "marks": list_surveyed(run),

@@ -277,7 +277,7 @@ def test_every_tool(sparse, tmp_path, size, is_served):
         assert tab.value("document.title") == page.text("h1 small") == MARKUP
         assert {"gcp01", MARKUP} <= {*page.text(".leaflet-tooltip-pane").splitlines()}
         assert tab.value("document.querySelector('header img').naturalWidth") == 60
-        assert "Vertical error" in page.text("summary")
+        assert "Absolute vertical error" in page.text("summary")
 
         page.look_at((*(centre - 15.0), *(centre + 15.0)))
         check_point_and_line(page, sparse / "surface.tif", centre)

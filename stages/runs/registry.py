@@ -57,7 +57,7 @@ def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        29,
+        30,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION, "tie_matches"),
@@ -90,7 +90,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        33,
+        34,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -113,7 +113,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        28,
+        29,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features", "further_depths"),

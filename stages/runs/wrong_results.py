@@ -34,7 +34,7 @@ RELEASES = {
     "0.3.0": Release("0.3.0", {"ingest": 25, "refine": 26, "fuse": 24, "score": 18}),
     "0.4.0": Release("0.4.0", {"ingest": 27, "refine": 29, "fuse": 25, "score": 19}),
     "0.5.0": Release("0.5.0", {"ingest": 28, "refine": 32, "fuse": 27, "score": 22}),
-    "unreleased": Release("Unreleased", {"ingest": 29, "refine": 33, "fuse": 28, "score": 23}),
+    "0.6.0": Release("0.6.0", {"ingest": 30, "refine": 34, "fuse": 29, "score": 23}),
 }
 
 
@@ -92,29 +92,34 @@ WRONG_RESULTS = (
         "oblique, with positions but without attitudes",
         "**In a turn, the model could fold, replace right positions or get a second lens.** A small map could tilt by "
         "four times its sigma",
-        "unreleased", "ingest", RunTraits.is_oblique_without_attitudes,
+        "0.6.0", "ingest", RunTraits.is_oblique_without_attitudes,
+    ),
+    WrongResult(
+        "long strips without usable positions",
+        "**Their scale could drift by several percent from one end to the other**",
+        "0.6.0", "refine", RunTraits.is_free_network,
     ),
     WrongResult(
         "from bags with several sensors, or with a camera that hangs upside down",
         "**Kalibr's mount could go to the IMU of a LiDAR, and the map could lie on its side.** Two receivers on one "
         "topic were mixed. Sweeps on a LiDAR's own clock were a turn late",
-        "unreleased", "ingest", RunTraits.has_bags,
+        "0.6.0", "ingest", RunTraits.has_bags,
     ),
     WrongResult(
         "scores against tiles or rasters",
         "**The measured errors of 0.5.0 held predicted ones for plants and walls, and could be far too small.** Sigmas "
         "kept a shift that the errors had lost, so a bent or noisy map could be `good`",
-        "unreleased", "score", RunTraits.is_scored_by_survey, is_sure=True,
+        "0.6.0", "score", RunTraits.is_scored_by_survey, is_sure=True,
     ),
     WrongResult(
         "scores against depth images or the sweeps of a bag",
         "**They claimed to measure the tilt, which they cannot show.** A noisy map could be `good`",
-        "unreleased", "score", RunTraits.is_scored_on_board, is_sure=True,
+        "0.6.0", "score", RunTraits.is_scored_on_board, is_sure=True,
     ),
     WrongResult(
         "reports with `score.control_points`",
         "**The RMSE at the checkpoints in the HTML report lacked the shift of the map**",
-        "unreleased", "score", RunTraits.is_scored_by_points, is_sure=True,
+        "0.6.0", "score", RunTraits.is_scored_by_points, is_sure=True,
     ),
     WrongResult(
         "scores against airborne LiDAR",

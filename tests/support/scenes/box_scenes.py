@@ -65,7 +65,8 @@ class BoxScene:
         rays = np.dstack([plane.reshape(pixels.shape), np.ones(pixels.shape[:2])]) @ pose.rotation.T
         depths = np.full(rays.shape[:2], np.nan)
         for box in self.boxes:
-            ends = (box - pose.centre)[:, :, None, None] / rays.transpose(2, 0, 1)
+            with np.errstate(divide="ignore"):  # A ray along a face meets it at infinity.
+                ends = (box - pose.centre)[:, :, None, None] / rays.transpose(2, 0, 1)
             enter, leave = ends.min(axis=0).max(axis=0), ends.max(axis=0).min(axis=0)
             depths = np.fmin(depths, np.where((enter > 0.0) & (enter < leave), enter, np.nan))
         return depths, rays

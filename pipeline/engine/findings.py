@@ -133,6 +133,13 @@ def _misoriented(facts: RunFacts) -> str | None:
         )
     if kept < _LEAST_MAPPED_SHARE * (kept + len(lost)):
         return f"the map contradicts most matches of {pluralize(len(lost), 'photo')}, such as {lost[0]}"
+    # A zoom and a wrong log seldom come together, but a fold imitates both.
+    misplaced = remarks.list_overruled_poses(facts).positions_m
+    if misplaced and facts.ingest.orientation and facts.ingest.orientation.has_zoom:
+        return (
+            f"the map needs both a zoom and other positions than the logged ones, as for {next(iter(misplaced))}, "
+            "so it is probably folded"
+        )
     return None
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 from pipeline.engine._rounding import format_metres
-from pipeline.engine.facts import ObservationKind, RunFacts
+from pipeline.engine.facts import ObservationKind, OverruledPoses, RunFacts
 from pipeline.engine.progress import list_first, pluralize
 
 ASPRS_MIN_CHECKPOINTS = 30
@@ -39,16 +39,21 @@ def find_loose_piece(facts: RunFacts) -> str | None:
     )
 
 
-def find_overruled(facts: RunFacts) -> str | None:
+def list_overruled_poses(facts: RunFacts) -> OverruledPoses:
     """What the orientation replaced and the adjustment did not restore, and what lost its weight there."""
-    replaced = facts.ingest.overruled_poses
-    lenses = [phrase for phrase in facts.ingest.overruled if phrase not in replaced.describe()]
     refined = facts.refine
-    standing = replaced.without(refined.attitudes_restored, refined.positions_restored).join(refined.overruled_poses)
+    replaced = facts.ingest.overruled_poses.without(refined.attitudes_restored, refined.positions_restored)
     # A photo that is in doubt itself proves nothing against the log.
     in_doubt = [*refined.frames_lost, *refined.frames_contested]
+    return replaced.join(refined.overruled_poses).without(in_doubt, in_doubt)
+
+
+def find_overruled(facts: RunFacts) -> str | None:
+    """The poses and lenses that the photos overruled, and the lenses that they had to estimate."""
+    poses = facts.ingest.overruled_poses.describe()
+    lenses = [phrase for phrase in facts.ingest.overruled if phrase not in poses]
     missing = [phrase for phrase in lenses if phrase.startswith(_MISSING)]
-    wrong = [*standing.without(in_doubt, in_doubt).describe(), *(phrase for phrase in lenses if phrase not in missing)]
+    wrong = [*list_overruled_poses(facts).describe(), *(phrase for phrase in lenses if phrase not in missing)]
     sentences = [f"The photos overruled {' and '.join(wrong)}."] if wrong else []
     if missing:
         sentences.append(f"The run estimated {' and '.join(missing)}.")

@@ -126,8 +126,8 @@ def orient_tables(
         return separate_turned_photos(rows, lenses, judge_log(found, options))
 
     def check_zooms(found: Orientation) -> bool:
-        overruled.extend(changed := separate_zoomed_photos(work, rows, lenses, found, options))
-        return bool(changed)
+        zooms.extend(separate_zoomed_photos(work, rows, lenses, found, options))
+        return bool(zooms)
 
     def check_lenses(found: Orientation) -> bool:
         overruled.extend(changed := revise_lenses(rows, lenses, found, options, read_height))
@@ -135,6 +135,7 @@ def orient_tables(
 
     # Each check runs once. The model of a lens is settled before its focal length.
     checks = iter((check_turns, check_zooms, check_lenses, check_lenses))
+    zooms: list[str] = []
     overruled: list[str] = []
 
     def revise_log(found: Orientation) -> Flight | None:
@@ -156,7 +157,7 @@ def orient_tables(
         facts["overruled_poses"] = poses.to_json()
     facts |= {
         "scene": combine_pairs([one.distance for one in found.links if one.distance]),
-        "overruled": [*poses.describe(), *overruled],
+        "overruled": [*poses.describe(), *zooms, *overruled],
         "orientation": {
             "log_confirmed": found.is_confirmed,
             "frames_oriented": len(verdicts),
@@ -165,6 +166,7 @@ def orient_tables(
             "unfit_share": round(found.unfit_share, 3),
             "is_repeated": found.is_repeated,
             "is_log_kept": found.is_log_kept,
+            "has_zoom": bool(zooms),
         },
     }
     warnings = [*_warn_of_positions(found, options), *warn_of_heights(rows, lenses, found)]

@@ -19,6 +19,8 @@ _GOOD: dict[str, dict[str, Any]] = {
     "fuse": {"accuracy": _ACCURACY},
     "score": {},
 }
+_ZOOM = {"orientation": {"has_zoom": True}}
+_MISPLACED = {"overruled_poses": {"positions_m": {"a": 40.0}}}
 _STRIP = {"beside_share": 0.1}
 
 
@@ -112,6 +114,11 @@ _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
         ({"refine": {"frames_refined": 19, "frames_contested": ["a"]}}, "unusable", ["orientation failed"]),
         ({"refine": {"frames_refined": 12, "frames_lost": [*"abcd"]}}, "good", []),
         ({"refine": {"frames_refined": 11, "frames_lost": [*"abcd"]}}, "unusable", ["orientation failed"]),
+        ({"ingest": _ZOOM}, "good", []),
+        ({"ingest": _MISPLACED}, "good", []),
+        ({"ingest": _ZOOM | _MISPLACED}, "unusable", ["orientation failed"]),
+        ({"ingest": _ZOOM, "refine": _MISPLACED}, "unusable", ["orientation failed"]),
+        ({"ingest": _ZOOM | _MISPLACED, "refine": {"positions_restored": ["a"]}}, "good", []),
         ({"refine": {"frames_refined": 0}}, "check", ["not refined"]),
         ({"depth": {"mapped": 45, "parts": [43, 2]}}, "good", []),
         ({"depth": {"mapped": 44, "parts": [44]}}, "check", ["few photos mapped"]),

@@ -65,6 +65,7 @@ class OrientationCounts(Facts):
     unfit_share: float = 0.0  # of the matched pairs: those that contradict the initial poses
     is_repeated: bool = False  # whether the scene repeats so that only the log told right matches from false ones
     is_log_kept: bool = False  # see `Orientation`
+    has_zoom: bool = False  # whether the photos of one camera got several lenses, although no tag says so
 
 
 class OverruledPoses(Facts):

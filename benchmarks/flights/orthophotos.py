@@ -99,7 +99,7 @@ def targets(path: Path, out: Path, marks: Path) -> dict[str, object]:
             by_target[words[6], tuple(map(float, words[:3]))].append((Path(words[5]).stem, np.float64(words[3:5])))
     half, middle = round(_PATCH_M / _STEP_M), round(_SEARCH_M / _STEP_M)
     south, east = np.mgrid[-half : half + 1, -half : half + 1] * _STEP_M
-    accepted = {point["name"] for point in run.recorded.refine.checkpoints.points}
+    accepted = {point.name for point in run.recorded.refine.checkpoints.points}
     errors, sigmas, pictures = {}, [], []
     for (name, xyz), seen in by_target.items():
         area, found = sample(out / "ortho.tif", np.array(xyz), _SEARCH_M, _STEP_M), []

@@ -244,7 +244,7 @@ bench-replay: $(READY)
 # Takes one to two hours. OPTIONS='dense --rule NAME' tries one rule.
 bench-rules: $(READY)
 	$(call claim,runs/rules)
-	$(MAKE) data FLIGHTS='weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer aos wheat pairs tiles berlin kitchen lund monstree tower orbit campus fields'
+	$(MAKE) data FLIGHTS='weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer aos wheat pairs tiles berlin kitchen lund monstree tower orbit campus fields euroc ddad ddad_side'
 	$(BIN)/python -m benchmarks.rules.rules_table --jobs $(JOBS) --out "$${OUT:-runs/rules}" $(OPTIONS)
 
 docs: $(READY)

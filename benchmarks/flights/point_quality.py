@@ -39,7 +39,7 @@ _LINE = {
     for k in range(_PATH.leg.count(FORWARD))
 }
 _RENDERED = {"town": POSES, "line": _LINE}
-_GROSS = {"kitti": 0.1, "art": 0.01, "line": 0.05, "ddad": 0.1, "ddad_side": 0.1, "euroc": 0.1, "town": 0.01}
+GROSS_ERRORS = {"kitti": 0.1, "art": 0.01, "line": 0.05, "ddad": 0.1, "ddad_side": 0.1, "euroc": 0.1, "town": 0.01}
 _UNITS_PER_M = {"euroc": euroc_scan.UNITS_PER_M, "art": 1e4}
 _AROUND_PX = np.array([*product((-1, 0, 1), repeat=2)])
 _RANGE_M = 90.0
@@ -50,7 +50,8 @@ _COLUMNS = {"set": 10, "limit": 0, "compared": 0, "gross": 0, "in 1": 6, "in 2":
 }  # fmt: skip
 
 
-def _list_inputs(name: str, out: Path) -> list[str | Path]:
+def list_inputs(name: str, out: Path) -> list[str | Path]:
+    """The arguments of `run` for a set; a rendered one is written into `out` the first time."""
     if name not in _RENDERED:
         exact = (*EXACT[1:], "ingest.pose_sigma_m=0.00001") if name == "art" else ()
         return [PROJECT / "workflows" / f"{name}.toml", *(word for one in exact for word in ("--set", one))]
@@ -105,10 +106,10 @@ def compare_points(name: str, run: Path) -> pd.DataFrame:
 
 def _judge(name: str, points: pd.DataFrame) -> dict[str, str]:
     points = points[points.error.notna()]
-    gross, marked = points.error > _GROSS[name], points.quality == 4
+    gross, marked = points.error > GROSS_ERRORS[name], points.quality == 4
     shares = {f"in {quality}": gross[points.quality == quality].mean() for quality in (1, 2, 3, 4)}
     shares |= {"in 1 to 3": gross[~marked].mean(), "caught": marked[gross].mean(), "marked": marked[~gross].mean()}
-    cells = {"set": name, "limit": f"{_GROSS[name]:.0%}", "compared": str(len(points)), "gross": str(gross.sum())}
+    cells = {"set": name, "limit": f"{GROSS_ERRORS[name]:.0%}", "compared": str(len(points)), "gross": str(gross.sum())}
     return cells | {key: f"{share:.2%}" for key, share in shares.items() if np.isfinite(share)}
 
 
@@ -130,7 +131,7 @@ def _describe_uprights(poses: Mapping[str, CameraPose], confirmed: pd.DataFrame)
         photos.update(one for one, pixels in _count_uprights(pose, rays).items() if pixels >= _VISIBLE_PX)
         own = confirmed[confirmed.frame_id == frame]
         to_points = (own[["x", "y", "z"]].to_numpy() - pose.centre) @ pose.rotation
-        is_on_it = np.abs(SITE.cast(pose.centre, to_points @ pose.rotation.T).distance - 1.0) < _GROSS["town"]
+        is_on_it = np.abs(SITE.cast(pose.centre, to_points @ pose.rotation.T).distance - 1.0) < GROSS_ERRORS["town"]
         measured.update(_count_uprights(pose, to_points[is_on_it]))
     visible = {one for one, count in photos.items() if count >= 2}
     seen, missed = (Counter(kind for kind, _, _ in some) for some in (visible, visible - measured))
@@ -140,7 +141,7 @@ def _describe_uprights(poses: Mapping[str, CameraPose], confirmed: pd.DataFrame)
 def main() -> None:
     """Brings the runs up to date, and prints their rows."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", nargs="+", choices=[*_GROSS], default=[*_GROSS])
+    parser.add_argument("--only", nargs="+", choices=[*GROSS_ERRORS], default=[*GROSS_ERRORS])
     add_run_options(parser, "runs/quality")
     options = parser.parse_args()
     print_heading(_COLUMNS)
@@ -148,7 +149,7 @@ def main() -> None:
     for name in options.only:
         run = options.out / name
         if not options.score_only:
-            words = ["run", *_list_inputs(name, options.out), "--out", run, "--to", "fuse", "--jobs", str(options.jobs)]
+            words = ["run", *list_inputs(name, options.out), "--out", run, "--to", "fuse", "--jobs", str(options.jobs)]
             subprocess.run([*options.program, *words], check=True, capture_output=True)
         points = compare_points(name, run)
         print_row(_COLUMNS, _judge(name, points))

@@ -22,7 +22,7 @@ import numpy as np  # noqa: E402 - after the threads are limited
 from benchmarks.rules.suite import Figures, Suite, Trial  # noqa: E402
 from pipeline.engine.rules import list_rules, turn_off  # noqa: E402
 
-SUITES = ("orientation", "adjustment", "dense", "classes")
+SUITES = ("orientation", "adjustment", "completion", "dense", "classes")
 _HEADING = "| rule | what it does | limit set on | with it → without it |\n|---|---|---|---|"
 
 

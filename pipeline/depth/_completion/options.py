@@ -6,39 +6,65 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from pipeline.engine.rules import rule
 from pipeline.matching.subpixel import Patch
 
 
 @dataclass(frozen=True, slots=True)
 class CompletionOptions:
-    """Pixels are those of the matching size. The limits were set on kitti, panda_front, ddad and campus."""
+    """Pixels are those of the matching size. `make bench-rules` measures what each rule earns."""
 
-    candidates: int = 20  # The nearest places that are considered for the corners of a photo
-    well_held: int = 2  # A corner with depths from so many other places needs no search
-    tries: int = 2  # Further photos for each of the other corners
-    photos: int = 4  # Further photos for all corners of a photo
-    widest_rad: float = np.radians(35.0)  # Between two rays; beyond it, a patch looks different
-    largest_zoom: float = 1.8  # Ratio of the two ranges
-    best_parallax_rad: float = np.radians(8.0)  # The best photo has the parallax of the pair, but no more than this
-    least_parallax: float = 0.25  # Of the best parallax; with less, a wrong depth fits too
-    same_direction: float = 1.0  # Cost of a photo on the line of the pair, where what moves along it fits too
-    border_px: float = 16.0  # A patch nearer to the edge may leave the photo
+    # The nearest places that are considered for the corners of a photo.
+    candidates: int = 20
+    # A corner with depths from so many other places needs no search.
+    well_held: int = 2
+    # Each of the other corners is sought in so many further photos.
+    tries: int = 2
+    # All corners of a photo share so many further photos.
+    photos: int = rule(4, off=0)
+    # The largest angle between two rays. Beyond it, a patch looks different.
+    widest_rad: float = rule(float(np.radians(35.0)), off=np.inf)
+    # The largest ratio of the two ranges, for the same reason.
+    largest_zoom: float = rule(1.8, off=np.inf)
+    # The best photo has the parallax of the pair, but no more than this.
+    best_parallax_rad: float = np.radians(8.0)
+    # With less than this share of the best parallax, a wrong depth fits too.
+    least_parallax: float = rule(0.25, off=0.0)
+    # The cost of a photo on the line of the pair, where what moves along that line fits too.
+    same_direction: float = rule(1.0, off=0.0)
+    # A patch that is nearer to the edge may leave the photo.
+    border_px: float = rule(16.0, off=0.0)
     patch: Patch = (7, 0.8)
-    correlation: float = 0.8  # The least one of a match
-    sigma_px: float = 0.3  # The largest one of a match, in its worst direction
-    unadjusted_px: float = 0.25  # Further error of a match that the adjustment has not seen
-    shift_px: float = 1.5  # A patch that is farther from its predicted place has another depth, or has moved
-    usual_shifts: float = 6.0  # The same, in shifts of the photo's best matches
-    tied_px: float = 0.75  # A photo whose epipolar lines have a larger sigma only confirms
-    unlike: float = 0.6  # A place that correlates less at half size shows something else
-    neighbours: int = 8  # They give the slope of a patch, and show what may hide it
-    hiding_px: float = 4.0  # A nearer neighbour may hide a corner if it has so much more parallax
-    pit_neighbours: int = 32  # If some of them are nearer on every side, a corner lies in a pit
-    clear_share: float = 0.5  # A photo that shows fewer of the sought corners is blurred, or has another light
-    moved_share: float = 0.15  # If more of a pair's corners are found elsewhere, the scene has moved
-    fewest_moved: int = 10  # Fewer may be wrong matches
-    far_reach: float = 4.0  # Largest range over the usual one: a car that drives along seems endlessly far
-    far_sigma: float = 0.03  # Largest own sigma of a far depth, as a share of it
+    # The least correlation of a match.
+    correlation: float = rule(0.8, off=-1.0)
+    # The largest sigma of a match, in its worst direction.
+    sigma_px: float = rule(0.3, off=np.inf)
+    # The further error of a match that the adjustment has not seen.
+    unadjusted_px: float = 0.25
+    # A patch that is farther from its predicted place has another depth, or has moved.
+    shift_px: float = rule(1.5, off=1e6)
+    # That limit grows to so many times the shift of the photo's best matches, which shows the error of its pose.
+    usual_shifts: float = rule(6.0, off=0.0)
+    # A photo whose epipolar lines have a larger sigma only confirms.
+    tied_px: float = rule(0.75, off=np.inf)
+    # A place that correlates less at half size shows something else.
+    unlike: float = rule(0.6, off=-1.0)
+    # So many neighbours give the slope of a patch, and show what may hide it.
+    neighbours: int = 8
+    # A nearer neighbour may hide a corner if it has so much more parallax.
+    hiding_px: float = rule(4.0, off=np.inf)
+    # If some of so many neighbours are nearer on every side, a corner lies in a pit, and does not count as hidden.
+    pit_neighbours: int = rule(32, off=1)
+    # A photo that shows less than this share of the sought corners is blurred, or has another light.
+    clear_share: float = rule(0.5, off=0.0)
+    # If more than this share of a pair's corners are found elsewhere, the scene has moved.
+    moved_share: float = rule(0.15, off=1.0)
+    # Fewer such corners may be wrong matches.
+    fewest_moved: int = rule(10, off=1)
+    # The largest range over the usual one: a car that drives along seems endlessly far.
+    far_reach: float = rule(4.0, off=1e3)
+    # The largest own sigma of a far depth, as a share of it.
+    far_sigma: float = rule(0.03, off=np.inf)
 
 
 COMPLETION_OPTIONS = CompletionOptions()

@@ -1,0 +1,46 @@
+"""What each rule of the track completion earns: the right points of quality 1 to 3, and the gross errors among them.
+
+These sets have a laser, but no moving shadows, no separate parts and few far points. The rules against those change
+little here; `tests/depth/test_track_completion.py` shows their effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from unittest import mock
+
+from benchmarks.flights.point_quality import GROSS_ERRORS, compare_points, list_inputs
+from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
+from pipeline.depth._completion.options import COMPLETION_OPTIONS, CompletionOptions
+from pipeline.engine.rules import list_rules
+from pipeline.steps import depth
+
+_WORST_QUALITY = 4
+
+
+def _measure(name: str, options: CompletionOptions, folder: Path) -> Figures:
+    run = folder / "run"
+    words = ["run", *list_inputs(name, folder), "--out", run, "--to", "fuse"]
+    if (run / "depths").exists():
+        words += ["--from", "depth"]
+    with mock.patch.object(depth, "COMPLETION_OPTIONS", options):
+        if run_command(words, folder / "log"):
+            raise SystemExit(f"{name} gave no points; see {folder / 'log'}")
+    points = compare_points(name, run).dropna(subset="error")
+    trusted = points[points.quality < _WORST_QUALITY]
+    is_gross = trusted.error > GROSS_ERRORS[name]
+    return {"right": (~is_gross).sum(), "gross": is_gross.sum(), "from two photos": (points.n_frames == 2).sum()}
+
+
+def _add(rows: Sequence[Figures]) -> Figures:
+    return {name: sum(row[name] for row in rows) for name in rows[0]}
+
+
+_TRIALS = {
+    "`kitti` and `ddad`": Trial(["kitti", "ddad"], _measure, _add),
+    "`euroc` and `ddad_side`": Trial(["euroc", "ddad_side"], _measure, _add),
+}
+_FIGURES = ("right", "gross", "from two photos")
+_ON_LASERS = Evidence("`kitti`, `ddad`, `campus`, PandaSet", dict.fromkeys(_TRIALS, _FIGURES))
+SUITE = Suite(COMPLETION_OPTIONS, _TRIALS, dict.fromkeys(list_rules(COMPLETION_OPTIONS), _ON_LASERS))

@@ -86,7 +86,7 @@ def _is_plain(graph: ViewGraph, model: Reconstruction, overruled_share: float = 
 def _keeps_positions(model: Reconstruction, overruled_share: float, unplaced_share: float) -> bool:
     """A small part that is still a free network overrules nothing: its positions place it later."""
     away = _list_overruled(model)
-    n_overruled = np.count_nonzero(model.is_held[away])
+    n_overruled = int(np.count_nonzero(model.is_held[away]))
     return n_overruled <= overruled_share * len(model.poses) and len(away) <= unplaced_share * len(model.poses)
 
 

@@ -15,6 +15,8 @@ from pipeline.report.run_data import RunData
 RANKS = SERIOUS, CAUTION, NOTE = ("serious", "caution", "note")
 # The rule of a warning is this, and the name of its stage.
 WARNING_OF = "warning of "
+# By stage. The photos that `ingest` cannot use are in its warnings.
+_FAILED_ITEMS = {"match": "pairs of photos gave no matches", "dense": "photos gave no dense points"}
 
 Numbers = Mapping[str, Any]
 
@@ -61,8 +63,8 @@ def _stage_warnings(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     for stage, record in reversed([*run.records.items()]):
         for text in record.get("warnings", []):
             yield QualityIssue(WARNING_OF + stage, CAUTION, text[:1].upper() + text[1:])
-        if stage != "ingest" and (items := record.get("items") or {}).get("failed"):
-            text = f"{items['failed']} of {items['total']} items failed in {stage}."
+        if stage in _FAILED_ITEMS and (items := record.get("items") or {}).get("failed"):
+            text = f"{items['failed']} of {items['total']} {_FAILED_ITEMS[stage]}."
             yield QualityIssue("failed items", CAUTION, text)
 
 

@@ -528,6 +528,11 @@ def test_rules_of_records(small: RunData, tmp_path: Path, rule: str, rank: str, 
     assert found[rule].rank == rank
 
 
+def test_a_caution_says_what_failed(small: RunData, tmp_path: Path) -> None:
+    run = run_of(small, tmp_path, match={"items": {"total": 9, "failed": 2}})
+    assert [issue.text for issue in find_issues(run, sound())] == ["2 of 9 pairs of photos gave no matches."]
+
+
 def test_a_datum_from_the_files_is_no_issue(small: RunData, tmp_path: Path) -> None:
     ingest = {"facts": {"height_datum": "egm96", "origin": _ORIGIN}}
     assert find_issues(run_of(small, tmp_path, ingest=ingest), sound()) == []

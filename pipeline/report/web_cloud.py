@@ -100,6 +100,7 @@ class _Recorder:
         for name, along_m in zip(_RAY, sights_m, strict=True):
             records[name] = np.rint(_RAY_STEPS * along_m / range_m)
         records["pixel"] = _count_steps(range_m / self.focals_px[frame])
+        records["frame"] = frame
 
 
 def write_cloud(points: PointDataset, source: CloudSource, web: WebLayers, *, has_sigmas: bool) -> Entry:
@@ -136,7 +137,7 @@ def _make_recorder(points: PointDataset, source: CloudSource, *, has_sigmas: boo
     if source.lidar:
         fields += [("has_distance", "u1"), ("distance", "<i4")]
     if has_sigmas:
-        fields += [*((name, "<i4") for name in (*_SIGMAS, "pixel")), *((name, "i1") for name in _RAY)]
+        fields += [*((name, "<i4") for name in (*_SIGMAS, "pixel", "frame")), *((name, "i1") for name in _RAY)]
     units_m, photos = metres_per_unit(points.crs), source.photos.values()
     return _Recorder(
         layout=np.dtype(fields),

@@ -16,12 +16,24 @@ const Offsets = (() => {
     return Math.hypot(onRay * cosine, across);
   }
 
+  // The sigmas of two points' heights, without what both share.
+  function findHeightSigmas(ends) {
+    const ofPoses = ends.map((point) => Math.max(point.sigma_shape ** 2 - point.sigma_local ** 2, 0));
+    // Of the variances that the poses give the shape, at most the smaller one is common to both points.
+    const common = Math.min(...ofPoses);
+    const isOnePhoto = ends[0].frame === ends[1].frame;
+    return ends.map((point, k) => {
+      const own = point.sigma_local ** 2;
+      // Two photos also differ in their poses, but tie points keep that within about a point's own error.
+      const betweenPhotos = isOnePhoto ? 0 : Math.min(common, own);
+      return Math.sqrt(own + ofPoses[k] - common + betweenPhotos);
+    });
+  }
+
   // A shift of the map cancels; its scale and its tilt do not.
   function findSigma(ends, offset, direction, { cloud, errors }) {
     const [east, north, up] = offset;
-    // Of the errors that the poses give the shape, at most the smaller one is common to both points.
-    const ofPoses = ends.map((point) => Math.max(point.sigma_shape ** 2 - point.sigma_local ** 2, 0));
-    const heightSigmas = ends.map((point, k) => Math.sqrt(point.sigma_local ** 2 + ofPoses[k] - Math.min(...ofPoses)));
+    const heightSigmas = findHeightSigmas(ends);
     const ofEnds = ends.map((point, k) => alongRay(point, heightSigmas[k], direction) / cloud.steps_per_m);
     const tiltLever = Math.hypot(north * direction[2] - up * direction[1], up * direction[0] - east * direction[2]);
     const ofMap = [errors.map * dot(offset, direction), errors.heights * up * direction[2], errors.tilt * tiltLever];

@@ -219,7 +219,7 @@ def test_the_sigma_of_a_distance_fits_its_true_error(small_flight, folder):
     points, true = list_true_points(small_flight, folder / "run")
     with opened(chromium()) as tab:
         tab.value((folder / "site" / "files" / "web_offsets.js").read_text(encoding="utf-8"))
-        for pairs in draw_pairs(true, 500).values():
+        for pairs in draw_pairs(true, 5000).values():
             sigmas = compare_offsets(tab, folder / "site", points[XYZ], true, pairs)
             assert np.quantile(sigmas, 0.68, axis=0) == pytest.approx(0.9, abs=0.35)
             assert np.all(np.mean(sigmas < 2.0, axis=0) > 0.93)

@@ -54,6 +54,7 @@ class TracedPoints:
     errors_m: np.ndarray
     true_depths_m: np.ndarray
     is_hard: np.ndarray  # on smooth ground or a roof
+    is_on_tile: np.ndarray  # an oblique photo also shows the land beyond it
     zero_m: float  # the height from which the run claims to count
 
 
@@ -195,6 +196,7 @@ def trace_points(flight: Path, run: Path) -> TracedPoints:
         photo = int(str(name)[-4:]) - 1
         true_m[rows], depths_m[rows] = tile_scene.look(scene, photo, *pixels[rows].T)
     is_hard = tile_scene.is_smooth(scene, true_m)
+    is_on_tile = tile_scene.is_on_tile(scene, true_m)
 
     crs = PointDataset(run / "points").crs
     units_m = [axis.unit_conversion_factor for axis in crs.axis_info]
@@ -204,11 +206,12 @@ def trace_points(flight: Path, run: Path) -> TracedPoints:
     xyz_m = table[["x", "y", "z"]].to_numpy() * units_m + (0.0, 0.0, zero_m)
     errors_m = xyz_m - true_m
     hits = depths_m > 0
-    return TracedPoints(table[hits], xyz_m[hits], errors_m[hits], depths_m[hits], is_hard[hits], zero_m)
+    columns = table, xyz_m, errors_m, depths_m, is_hard, is_on_tile
+    return TracedPoints(*(column[hits] for column in columns), zero_m)
 
 
 def measure_errors(points: TracedPoints) -> dict[str, float]:
-    """The true errors of a run. `within_m` is of all points; a laser can only measure `within_hard_m`."""
+    """The true errors of a run. `within_m` is of all points; the tile can only measure `within_on_tile_m`."""
     around_m = points.xyz_m - points.xyz_m.mean(axis=0)
     ones = np.ones(len(around_m))
     horizontal_m = points.errors_m @ (1, 1j, 0)
@@ -228,6 +231,7 @@ def measure_errors(points: TracedPoints) -> dict[str, float]:
         "height_zero_m": points.zero_m - up_m,
         "within_m": _measure_spread(vertical_m),
         "within_hard_m": _measure_spread(vertical_m[points.is_hard]),
+        "within_on_tile_m": _measure_spread(vertical_m[points.is_hard & points.is_on_tile]),
         "hard_share": points.is_hard.mean(),
         "over_1_m": np.mean(deviations_m > 1),
         "abs_rel": np.mean(np.abs(depth_ratios - 1)),

@@ -19,6 +19,8 @@ WIDTH_PX, HEIGHT_PX = 640, 480
 FARTHEST_M = 400.0
 _CELL_M = 0.2
 _MARGIN_M = 20.0
+# The grid ends this far before the far margins, where the triangles end.
+_CUT_M = 4
 _SKY = (190, 210, 240)
 
 
@@ -65,7 +67,7 @@ def _grid_heights(xy: np.ndarray, z: np.ndarray) -> np.ndarray:
     gaps = np.argwhere(distance_m[::3, ::3] > 3) * 3
     heights = np.append(z[is_visible], ground[tuple(gaps.T)])
     triangles = LinearNDInterpolator(np.vstack([xy[is_visible], gaps]), heights)
-    axes = (np.arange(0, size - 4, _CELL_M) for size in top.shape)
+    axes = (np.arange(0, size - _CUT_M, _CELL_M) for size in top.shape)
     return triangles(*np.meshgrid(*axes, indexing="ij")).astype(np.float32)
 
 
@@ -100,6 +102,13 @@ def is_smooth(scene: TileScene, points: np.ndarray) -> np.ndarray:
     planes = np.linalg.pinv(design) @ heights
     roughness_m = (heights - design @ planes).std(axis=0)
     return (roughness_m < 0.1) & (np.hypot(*planes[:2]) < 1.0)
+
+
+def is_on_tile(scene: TileScene, points: np.ndarray) -> np.ndarray:
+    """Whether each point lies within the bounds of the returns, and not on the filled land around them."""
+    from_corner_m = points[:, :2] - scene.corner
+    size_m = np.array(scene.grid.shape) * _CELL_M + _CUT_M
+    return np.all((from_corner_m > _MARGIN_M) & (from_corner_m < size_m - _MARGIN_M), axis=1)
 
 
 @numba.njit(fastmath=True, cache=True)

@@ -99,15 +99,16 @@ def _measure_truth(folder: Path, run: Path) -> dict[str, float]:
     points = trace_points(folder, run)
     true = measure_errors(points)
     off_m = points.errors_m
-    hard = points.xyz_m[points.is_hard]
-    left_m = fit_similarity(hard - hard.mean(axis=0), off_m[points.is_hard])[1][:, 2]
+    is_measurable = points.is_hard & points.is_on_tile
+    hard = points.xyz_m[is_measurable]
+    left_m = fit_similarity(hard - hard.mean(axis=0), off_m[is_measurable])[1][:, 2]
     depth_errors = points.table["depth_m"].to_numpy() / points.true_depths_m - 1.0
     return true | {
         "scale": abs(true["scale_percent"]) / 100.0,
         "depth": np.quantile(np.abs(depth_errors), 0.683),
-        "within": true["within_hard_m"],
+        "within": true["within_on_tile_m"],
         "horizontal": true["horizontal_m"],
-        "vertical": float(np.hypot(true["up_m"], true["within_hard_m"])),
+        "vertical": float(np.hypot(true["up_m"], true["within_on_tile_m"])),
         "height_shift": true["up_m"],
         "shape": SIGMA_PER_MAD * np.median(np.abs(left_m)),
         "local": SIGMA_PER_MAD * np.median(np.abs(remove_shared(hard, left_m))),
@@ -147,6 +148,7 @@ def _run_case(out: Path, flag: str, case: tuple[str, str, int]) -> tuple[str, di
         cells.append(
             f"{key} {value}{' (predicted)' * bool(one and one.get('source') == 'prediction')} / {true[key]:.3f}"
         )
+    cells.append(f"within, also beyond the tile - / {true['within_hard_m']:.3f}")
     within = stated["within"] if stated["within"] and stated["within"]["source"] == "reference" else None
     row |= {
         "within measured": bool(within),

@@ -43,10 +43,11 @@ def convert_campus_video(read: Callable[[str], str], out: Path) -> None:
     frame_s = Fraction(1001, 30000)
     with av.open(str(out / "campus.MP4"), "w", format="mp4") as video:
         stream = video.add_stream("libx264", rate=1, options={"crf": "18", "preset": "ultrafast", "threads": "1"})
-        stream.width, stream.height = 1920, 1080
-        stream.time_base = stream.codec_context.time_base = frame_s
+        encoder = stream.codec_context
+        encoder.width, encoder.height = 1920, 1080
+        stream.time_base = encoder.time_base = frame_s
         for photo in sorted((out / "photos").iterdir()):
-            pixels = cv2.resize(cv2.imread(str(photo)), (stream.width, stream.height), interpolation=cv2.INTER_AREA)
+            pixels = cv2.resize(cv2.imread(str(photo)), (encoder.width, encoder.height), interpolation=cv2.INTER_AREA)
             frame = av.VideoFrame.from_ndarray(pixels, "bgr24")
             frame.pts = int(photo.stem.removeprefix("frame_"))
             frame.time_base = frame_s

@@ -26,6 +26,7 @@ from pyproj.transformer import TransformerGroup
 
 from pipeline.engine.errors import MissingInformationError, UsageError
 from pipeline.engine.library_warnings import ignore_warnings
+from pipeline.geodesy._local_grids import use_local_grids
 from pipeline.geodesy.enu import AUTO_DATUM, SEMI_MAJOR_M, EnuFrame
 from pipeline.geometry.arrays import Floats
 
@@ -81,6 +82,7 @@ class Operation:
 
 
 @lru_cache(maxsize=64)
+@use_local_grids()
 def _transformer(pipeline: str) -> Transformer:
     return Transformer.from_pipeline(pipeline)
 
@@ -155,6 +157,7 @@ def find_epoch(site: EnuFrame, target: CRS) -> float | None:
 
 
 @lru_cache(maxsize=64)
+@use_local_grids()
 def find_operation(site: EnuFrame, target: CRS) -> Operation:
     """The best installed operation from the datum of a site to a CRS that is not compound.
 
@@ -301,6 +304,7 @@ def grid_operation(grid: str, name: str, accuracy_m: float | None = None) -> Ope
 
 
 @lru_cache(maxsize=64)
+@use_local_grids()
 def find_geoid_operation(site: EnuFrame, vertical_code: int, given: Operation | None = None) -> Operation:
     """From the ellipsoidal heights of a site to a vertical CRS in metres, by its best installed geoid or a given one.
 

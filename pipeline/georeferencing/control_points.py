@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
-from pyproj import CRS, Transformer
+from pyproj import CRS
 from pyproj.crs import CompoundCRS
 from pyproj.exceptions import CRSError
 
@@ -17,6 +17,7 @@ from pipeline.engine.errors import EmptyResultError, InputError, MissingInformat
 from pipeline.engine.facts import IngestFacts, Json, PlacedBy, RecordedDatum, SiteGrid
 from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
+from pipeline.geodesy._local_grids import make_transformer
 from pipeline.geodesy.crs import CrsTransform, crs_height_datum
 from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame, IdentityTransform, is_engineering
 from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_datum
@@ -108,9 +109,9 @@ def frame_at_survey(listed: GcpList) -> EnuFrame:
     """A local frame in the middle of a list on earth. Its height is that of the list, whatever the datum."""
     x, y, z = np.median([point.xyz for point in listed.points], axis=0).tolist()
     if listed.crs.is_geocentric:
-        longitude, latitude, height_m = Transformer.from_crs(listed.crs, 4979, always_xy=True).transform(x, y, z)
+        longitude, latitude, height_m = make_transformer(listed.crs, 4979).transform(x, y, z)
     else:
-        longitude, latitude = Transformer.from_crs(horizontal_part(listed.crs), 4326, always_xy=True).transform(x, y)
+        longitude, latitude = make_transformer(horizontal_part(listed.crs), 4326).transform(x, y)
         height_m = z * coordinate_units_m(listed.crs)[1]
     if not np.isfinite([latitude, longitude]).all():
         raise InputError(

@@ -14,6 +14,7 @@ from pyproj import CRS, Transformer
 from pyproj.exceptions import ProjError
 
 from pipeline.engine.progress import say
+from pipeline.geodesy._local_grids import make_transformer
 from pipeline.geodesy.enu import is_engineering
 from pipeline.geodesy.site_grid import in_map_grid
 from pipeline.geodesy.units import horizontal_part, metres_per_unit
@@ -110,9 +111,7 @@ def _place(
 ) -> tuple[list[DrawnShape], list[SkippedOutline]]:
     @cache
     def transformer(source: str) -> Transformer:
-        return Transformer.from_crs(
-            horizontal_part(in_map_grid(CRS(source), crs)), horizontal_part(crs), always_xy=True
-        )
+        return make_transformer(horizontal_part(in_map_grid(CRS(source), crs)), horizontal_part(crs))
 
     def place(shape: DrawnShape) -> DrawnShape | str:
         corners = shapely.get_coordinates(shape.geometry)

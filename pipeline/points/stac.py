@@ -10,9 +10,10 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
-from pyproj import CRS, Transformer
+from pyproj import CRS
 
 from pipeline.engine.flight_label import LABEL_KEY, FlightLabel
+from pipeline.geodesy._local_grids import make_transformer
 from pipeline.geodesy.enu import is_engineering
 from schemas import POINTS
 from schemas.points import GEOMETRY
@@ -131,7 +132,7 @@ def _spatial_extent(crs: CRS, bounds: Sequence[float]) -> dict[str, Any]:
     along = np.linspace(0.0, 1.0, _EDGE_POINTS, endpoint=False)[:, None]
     x, y = np.concatenate([start + (end - start) * along for start, end in pairwise(corners)]).T
     horizontal = crs.sub_crs_list[0] if crs.is_compound else crs.to_2d()
-    to_geographic = Transformer.from_crs(horizontal, "EPSG:4326", always_xy=True)
+    to_geographic = make_transformer(horizontal, "EPSG:4326")
     # Nine decimals are 0.1 mm, and hide the last digits, which differ between builds of PROJ.
     ring = np.round(np.stack(to_geographic.transform(x, y), axis=-1), 9)
     low, high = ring.min(axis=0), ring.max(axis=0)

@@ -58,3 +58,27 @@ def test_a_failed_download_leaves_nothing(tmp_path: Path, name: str, why: str) -
     with pytest.raises(EpiTransferError, match=why):
         grids.fetch_grid(name)
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.slow
+def test_a_run_takes_no_grid_from_the_network_and_leaves_the_setting_of_its_caller(monkeypatch) -> None:
+    """The server has none of these grids, so an operation that asks for one fails."""
+    code = """
+import pyproj
+from pipeline.geodesy._local_grids import make_transformer
+from pipeline.geodesy.enu import EnuFrame
+from pipeline.geodesy.operations import find_geoid_operation, find_operation
+
+london = EnuFrame(latitude_deg=51.5, longitude_deg=-0.1, height_m=0.0)
+shift = find_operation(london, pyproj.CRS(27700))
+print(shift, shift.apply(-0.1, 51.5, 0.0, None))
+print(find_geoid_operation(london, 5701))
+print(make_transformer(27700, 4326).transform(531980.0, 179606.0))
+print(pyproj.network.is_network_enabled())
+"""
+    answers = {}
+    for setting in ("OFF", "ON"):
+        monkeypatch.setenv("PROJ_NETWORK", setting)
+        answers[setting] = subprocess.check_output([sys.executable, "-c", code], text=True)
+    assert "missing_grids=('uk_os_OSGM15_GB.tif',)" in answers["OFF"]
+    assert answers["ON"] == answers["OFF"].removesuffix("False\n") + "True\n"

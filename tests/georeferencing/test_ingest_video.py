@@ -137,8 +137,9 @@ def write_pictures(path: Path, pictures: Sequence[Any]) -> Path:
     """A video of pictures, one a second."""
     with av.open(str(path), "w") as container:
         stream = container.add_stream(CODECS[0], rate=1)
-        stream.height, stream.width, stream.pix_fmt = SMALL.height, SMALL.width, "yuv420p"
-        stream.bit_rate = 8_000_000
+        encoder = stream.codec_context
+        encoder.height, encoder.width, encoder.pix_fmt = SMALL.height, SMALL.width, "yuv420p"
+        encoder.bit_rate = 8_000_000
         for picture in pictures:
             container.mux(stream.encode(av.VideoFrame.from_ndarray(picture, format="bgr24")))
         container.mux(stream.encode())

@@ -198,9 +198,11 @@ def _read_frame_index(location: str, container: InputContainer, stream: VideoStr
 def _open_video(location: str) -> Iterator[tuple[InputContainer, VideoStream]]:
     import av  # noqa: PLC0415 - heavy
 
+    # PyAV 18 refuses a video whose tags are no UTF-8. Later versions take it, and no longer know this argument.
+    tolerance: dict[str, Any] = {"metadata_errors": "replace"} if av.__version__.startswith("18.") else {}
     with local_copy(location) as path:
         try:
-            container = av.open(str(path), metadata_errors="replace")
+            container = av.open(str(path), **tolerance)
         except av.FFmpegError as error:
             raise _invalid_video_error(location, error.strerror or type(error).__name__) from error
         with container:
@@ -210,7 +212,7 @@ def _open_video(location: str) -> Iterator[tuple[InputContainer, VideoStream]]:
             # None for an unknown codec, although PyAV's type annotations do not allow it.
             if getattr(stream, "codec_context", None) is None:
                 raise _invalid_video_error(location, "an unsupported codec")
-            stream.thread_type = "AUTO"
+            stream.codec_context.thread_type = "AUTO"
             yield container, stream
 
 

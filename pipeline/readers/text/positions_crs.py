@@ -6,10 +6,11 @@ import re
 from dataclasses import dataclass, replace
 
 import numpy as np
-from pyproj import CRS, Transformer
+from pyproj import CRS
 from pyproj.exceptions import ProjError
 
 from pipeline.engine.errors import InputError, MissingInformationError, UsageError
+from pipeline.geodesy._local_grids import make_transformer
 from pipeline.geodesy.crs import CrsTransform, add_vertical_datum
 from pipeline.geodesy.enu import AUTO_DATUM, EnuFrame
 from pipeline.geodesy.operations import AREA_MARGIN_DEG, is_in_area
@@ -140,7 +141,7 @@ def geodetic_from_crs(
 def _site(crs: CRS, middle: Floats, where: str) -> EnuFrame:
     """A frame near the positions; refuses coordinates that do not belong to the CRS."""
     x, y, z = middle.tolist()
-    longitude, latitude, _ = Transformer.from_crs(crs, "EPSG:4326", always_xy=True).transform(x, y, z)
+    longitude, latitude, _ = make_transformer(crs, "EPSG:4326").transform(x, y, z)
     are_degrees = crs.is_projected and crs.area_of_use is not None and max(abs(x), abs(y)) <= 180.0
     site = EnuFrame(latitude, longitude, 0.0)
     if are_degrees or not abs(latitude) <= 90.0 or not is_in_area(crs.area_of_use, site, AREA_MARGIN_DEG):

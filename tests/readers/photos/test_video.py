@@ -177,3 +177,11 @@ def test_spacing_holds_on_any_way(points: list[tuple[float, float, float]], spac
     arc = np.concatenate([[0.0], np.cumsum(np.linalg.norm(np.diff(way, axis=0), axis=1))])
     assert np.all(np.diff(arc[chosen]) >= spacing_m * (1 - 1e-9))
     assert np.all(np.linalg.norm(np.diff(way[chosen], axis=0), axis=1) >= 0.5 * spacing_m * (1 - 1e-9))
+
+
+def test_a_tag_that_is_no_utf_8_does_not_stop_a_video(tmp_path: Path) -> None:
+    video = write_video(tmp_path / "a.mp4")
+    whole = video.read_bytes()
+    assert b"VideoHandler" in whole
+    video.write_bytes(whole.replace(b"VideoHandler", b"Vid\xe9oHandler"))
+    assert describe_video(str(video))[1]["frames"] == len(TICKS)

@@ -73,8 +73,9 @@ def write_flown_video(
         if created:
             container.metadata["creation_time"] = created
         stream = container.add_stream("mpeg4", rate=rate_hz)
-        stream.height, stream.width = picture(first_s).shape
-        stream.pix_fmt, stream.bit_rate = "yuv420p", 4_000_000
+        encoder = stream.codec_context
+        encoder.height, encoder.width = picture(first_s).shape
+        encoder.pix_fmt, encoder.bit_rate = "yuv420p", 4_000_000
         if inside:
             track = container.add_mux_stream("mov_text")
             track.time_base = Fraction(1, 1000)

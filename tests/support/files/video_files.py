@@ -34,11 +34,12 @@ def write_video(path: Path, codec: str = CODECS[0], ticks: Sequence[int] = TICKS
     with av.open(str(path), "w") as container:
         container.metadata["creation_time"] = "2024-06-01T08:12:03.000000Z"
         stream = container.add_stream(codec, rate=Fraction(30000, 1001))
-        stream.width, stream.height, stream.pix_fmt = WIDTH, HEIGHT, "yuv420p"
-        stream.time_base = stream.codec_context.time_base = Fraction(1, 30000)
-        stream.codec_context.gop_size = 12
-        stream.codec_context.max_b_frames = 2
-        stream.bit_rate = 2_000_000
+        encoder = stream.codec_context
+        encoder.width, encoder.height, encoder.pix_fmt = WIDTH, HEIGHT, "yuv420p"
+        stream.time_base = encoder.time_base = Fraction(1, 30000)
+        encoder.gop_size = 12
+        encoder.max_b_frames = 2
+        encoder.bit_rate = 2_000_000
         if rotation_deg:
             stream.set_display_rotation(rotation_deg)
         for number, tick in enumerate(ticks):

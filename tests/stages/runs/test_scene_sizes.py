@@ -10,7 +10,7 @@ import pytest
 from pipeline.points.tiling import choose_tile_size
 from pipeline.report.run_data import RunData, covered_area_m2
 from tests.support.files.tag_damages import EditedPhoto
-from tests.support.flights import epitransfer, read_near_points
+from tests.support.flights import epitransfer
 
 SITE_M = 80.0
 FILES = 'export.files=[{to="site", product="webmap"}, {to="p.laz"}]'
@@ -27,7 +27,7 @@ def test_far_points_get_larger_tiles(farthest_m, tile_m):
 
 
 def map_scaled(flight, folder, scale):
-    """The sizes of the map in the metres of the flight, and its number of tiles within the usual range."""
+    """The sizes of the map in the metres of the flight, and its number of tiles."""
     (photos := folder / "photos").mkdir(parents=True)
     for file in (flight / "photos").iterdir():
         photo = EditedPhoto(file)
@@ -49,7 +49,7 @@ def map_scaled(flight, folder, scale):
     records = json.loads((run / "manifest.json").read_text())["stages"]
     sizes = {name: records[name]["facts"]["cell_m"] / scale for name in ("surface", "orthophoto", "mesh")}
     area_m2 = covered_area_m2(RunData({"points": run / "points", "frames": run / "frames.parquet"}, records))
-    return {**sizes, "side": area_m2**0.5 / scale}, read_near_points(run).tile.nunique()
+    return {**sizes, "side": area_m2**0.5 / scale}, len(list((run / "points").glob("t_*.parquet")))
 
 
 @pytest.mark.slow

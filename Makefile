@@ -7,6 +7,8 @@ CORE := $(VENV)/.core
 WEBMAP := $(VENV)/.webmap
 QUICK := $(VENV)/.quick
 READY := $(VENV)/.ready
+PINS := --constraint constraints.txt
+CHECKS = $(BIN)/python -m tests.support.ci --jobs $(JOBS)
 PYTEST = -m pytest -n $(JOBS) --dist worksteal
 REPLAYED := weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer caliterra copr orbit substation \
 	solar tower lund halt monstree kitchen berlin campus fields
@@ -23,7 +25,7 @@ export WORKFLOW OUT CLONES SEASON
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data test test-slow test-products cases test-narrow test-data test-windows coverage fuzz lint bench bench-jobs bench-tiles bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
+.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-jobs bench-tiles bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -31,9 +33,13 @@ help:
 	@echo "make season SEASON=folder    map each card in folder/cards, write its deliverables and web map, and list them"
 	@echo "make data                    download the public flights into flights/ (or copy them from CLONES=folder)"
 	@echo "make test                    run the quick tests"
-	@echo "make test-slow               run the costly and slow tests, and those with real data or large packages"
-	@echo "make test-products           run the slow tests of the products (CHANGED=1 for those that changed since the last release)"
+	@echo "make test-slow               run the costly and slow tests, and those with real data or large packages (TESTS=folder for some)"
 	@echo "make cases                   run the checks in ../shared/cases, if it exists (CASES='files flights/px4' for some)"
+	@echo "make check                   run what CI will run for this landing, and list all failures"
+	@echo "make next-turn               begin the next landing: another part of the slow tests, and the changes from here on"
+	@echo "make test-all                run all checks of a release; continues after an interruption (STEPS='lint part-3' for some)"
+	@echo "make test-newest             try the newest libraries: the quick tests, and one use of each extra"
+	@echo "make test-times              store the times of the slow tests from the last checks"
 	@echo "make test-narrow             run all tests without the AVX instructions of numba, NumPy and OpenCV"
 	@echo "make test-data               download the real photos, logs and tiles that some tests read"
 	@echo "make test-windows            map and export a flight with Windows' Python, under Wine"
@@ -68,11 +74,11 @@ help:
 INSTALLED := pyproject.toml constraints.txt $(wildcard stages/epitransfer/*.py)
 $(CORE): $(INSTALLED)
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable .
+	$(BIN)/python -m pip install --quiet $(PINS) --editable .
 	touch $@
 
 $(WEBMAP): $(CORE)
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[webmap]'
+	$(BIN)/python -m pip install --quiet $(PINS) --editable '.[webmap]'
 	touch $@
 
 # The tests import a small part of these packages, and Python compiles that part then.
@@ -80,8 +86,8 @@ $(QUICK): EXTRA := test
 $(READY): EXTRA := dev
 $(QUICK) $(READY): $(INSTALLED)
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --no-compile --constraint constraints.txt --editable '.[$(EXTRA)]'
-	touch $(CORE) $@
+	$(BIN)/python -m pip install --quiet --no-compile $(PINS) --editable '.[$(EXTRA)]'
+	touch $(CORE) $(QUICK) $@
 
 example/workflow.toml: | $(CORE)
 	$(BIN)/epitransfer example example
@@ -119,18 +125,37 @@ else
 	$(BIN)/python $(PYTEST) -m 'not ($(SLOW) or $(HEAVY))'
 endif
 
-# COVERAGE=1 leaves out what `make test COVERAGE=1` has run.
 test-slow: $(READY)
 	$(COMPILE)
-	$(BIN)/python $(PYTEST) -m '($(SLOW)$(if $(COVERAGE),, or $(HEAVY))) and not product'
+	$(BIN)/python $(PYTEST) -m '($(SLOW) or $(HEAVY)) and not case' $(TESTS)
 
-test-products: $(READY)
-	$(COMPILE)
-	$(BIN)/python $(PYTEST) -m product $(if $(CHANGED),--changed-products)
+test-products: test-slow
 
 cases: $(READY)
 	$(COMPILE)
-	$(BIN)/python -m tests.support.cases $(CASES) --jobs $(JOBS)
+	$(BIN)/python $(PYTEST) tests/project/test_cases.py -k '$(subst $() ,$() or ,$(strip $(CASES)))'
+
+check: $(READY)
+	$(CHECKS) landing
+
+next-turn: $(READY)
+	$(CHECKS) next-turn
+
+test-all: $(READY)
+	$(COMPILE)
+	$(CHECKS) release $(STEPS)
+
+test-times: $(READY)
+	$(CHECKS) times
+
+# An environment of its own, without the pins.
+test-newest:
+	rm -rf $(VENV)/newest
+	$(MAKE) test-extras VENV=$(VENV)/newest PINS=
+
+test-extras: $(READY)
+	$(COMPILE)
+	$(CHECKS) extras
 
 # Other vector instructions give other last digits. No test may depend on them.
 test-narrow: $(READY)
@@ -148,12 +173,17 @@ coverage:
 	$(MAKE) test COVERAGE=1
 
 fuzz: $(READY)
-	EPITRANSFER_FUZZ=10000 $(BIN)/python $(PYTEST) -m 'fuzz or hypothesis'
+	EPITRANSFER_FUZZ=10000 $(BIN)/python $(PYTEST) -m 'fuzz or hypothesis' -o faulthandler_timeout=0
 
-lint: $(READY)
+# `make --keep-going lint` shows the faults of all four.
+lint: lint-style lint-format lint-types lint-imports
+lint-style: $(READY)
 	$(BIN)/ruff check .
+lint-format: $(READY)
 	$(BIN)/ruff format --check .
+lint-types: $(READY)
 	$(BIN)/mypy
+lint-imports: $(READY)
 	$(BIN)/lint-imports
 
 # Takes some minutes. Networks need weights (`epitransfer models fetch`).

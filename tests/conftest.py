@@ -22,7 +22,7 @@ executors.limit_threads()
 machine.usable_cores = lambda: 1
 multiprocessing.set_forkserver_preload(["tests.support.preloaded"])
 pytest.register_assert_rewrite("tests.support")
-pytest_plugins = ["tests.support.cpu_times", "tests.support.product_tier"]
+pytest_plugins = ["tests.support.cpu_times", "tests.support.ci.journal"]
 
 from filelock import FileLock
 from hypothesis import settings
@@ -87,7 +87,9 @@ def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Lists the skipped tests by their reason, and says how to get the real data."""
+    """Lists the waiting cases, and the skipped tests by their reason; says how to get the real data."""
+    for report in terminalreporter.stats.get("xfailed", ()):
+        terminalreporter.write_line(f"{report.head_line} {report.wasxfail}")
     files: defaultdict[str, list[str]] = defaultdict(list)
     for report in terminalreporter.stats.get("skipped", ()):
         files[report.longrepr[2].removeprefix("Skipped: ")].append(Path(report.fspath).stem.removeprefix("test_"))
@@ -142,7 +144,7 @@ def shared() -> Path:
 def build_once(tmp_path_factory: pytest.TempPathFactory) -> BuildOnce:
     """Gives a folder by its name. The first of the parallel test processes builds it, and the others wait.
 
-    `.ci/run` names a new folder in EPITRANSFER_BUILT, so that its later tiers take what the first has built.
+    `.ci/run` names a new folder in EPITRANSFER_BUILT, so that its later steps take what the first has built.
     """
     base = tmp_path_factory.getbasetemp()
     own = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "built"
@@ -162,6 +164,13 @@ def build_once(tmp_path_factory: pytest.TempPathFactory) -> BuildOnce:
 
 
 @pytest.fixture(scope="session", autouse=True)
+def _forget_callers() -> None:
+    """The options of this pytest, and of the Make above it, must not reach those that a test starts."""
+    for name in ("PYTEST_ADDOPTS", "MAKEFLAGS"):
+        os.environ.pop(name, None)
+
+
+@pytest.fixture(scope="session", autouse=True)
 def _watch_stages() -> Iterator[None]:
     with watched_stages():
         yield
@@ -176,8 +185,8 @@ def _share_stages(request: pytest.FixtureRequest, build_once: BuildOnce) -> Iter
 @pytest.fixture(scope="session")
 def commands() -> Iterator[Path]:
     """A folder with the command `epitransfer`, for Makefiles and scripts."""
-    with forked_commands() as server:
-        yield server.folder
+    with forked_commands() as folder:
+        yield folder
 
 
 @pytest.fixture(scope="session")

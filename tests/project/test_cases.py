@@ -1,12 +1,41 @@
-"""The runner of `make cases`."""
+"""The checks of the shared folder, if it exists: each case, and the two promises to users of released versions."""
 
-from tests.support.cases import list_checks, run_checks
+import os
+import sys
+from unittest import mock
+
+import pytest
+
+from pipeline.engine.executors import _THREAD_COUNT_VARIABLES
+from tests.support.cases import WAITING, judge_check, list_checks, run_check
+from tests.support.real_data import shared_folder
+from tests.support.servers.fork_server import forked_commands
+
+pytestmark = [pytest.mark.real, pytest.mark.case]
+
+CHECKS = list_checks(shared_folder().resolve() / "cases")
+PROMISES = shared_folder().resolve() / "tools/check_released.py"
 
 
-def test_only_a_waiting_case_may_fail_and_one_that_passes_is_named(tmp_path, capsys):
-    (tmp_path / "commands").mkdir()
-    for name, code in {"good": 0, "broken": 1, "known": 1, "mended": 0}.items():
-        (tmp_path / "commands" / f"{name}.sh").write_text(f"exit {code}\n")
-    unexpected = run_checks(list_checks(tmp_path), {"commands/known", "commands/mended"}, 2)
-    assert unexpected == ["commands/broken"]
-    assert "PASSES commands/mended" in capsys.readouterr().out
+@pytest.fixture(scope="module")
+def programs():
+    """The cases run as in a user's shell, where nothing limits the threads."""
+    with mock.patch.dict(os.environ):
+        for name in _THREAD_COUNT_VARIABLES:
+            del os.environ[name]
+        with forked_commands() as folder:
+            yield folder
+
+
+@pytest.mark.parametrize("name", CHECKS)
+def test_case(name, programs):
+    code, output = run_check(CHECKS[name], programs)
+    judge_check(name, code, output, WAITING.read_text("utf-8").splitlines())
+
+
+@pytest.mark.landing
+@pytest.mark.skipif(not PROMISES.exists(), reason="needs check_released.py")
+@pytest.mark.parametrize("kind", ["names", "interface", "answers", "folders", "datasets"])
+def test_promise(kind):
+    code, output = run_check([sys.executable, PROMISES, kind])
+    assert code == 0, output

@@ -14,6 +14,8 @@ import pytest
 from pipeline._released.moved import MOVED
 from pipeline.flight import Flight
 
+pytestmark = pytest.mark.landing
+
 PROJECT = Path(__file__).parents[2]
 LINES = (PROJECT / "tests" / "data" / "released_names.txt").read_text("utf-8").splitlines()
 RELEASED = {module: names for module, *names in map(str.split, LINES[1:])}

@@ -22,7 +22,8 @@ from stages.runs.registry import STAGES
 from tests.support.flights import change_manifest, copied, epitransfer, outputs, tree
 from tests.support.product_runs import find_square, run_site, write_outlines
 
-pytestmark = pytest.mark.slow
+# The whole chain, from photos through dense points to surface, terrain, classes, orthophoto and mesh.
+pytestmark = [pytest.mark.slow, pytest.mark.landing]
 
 
 @pytest.fixture

@@ -32,7 +32,7 @@ class CpuClock:
         return max(self._used_s - before_s, 0.0)
 
 
-def describe_largest(kind, items):
+def _describe_largest(kind, items):
     """Lines on the largest of some items, which are names with seconds; those of one name are added."""
     seconds = Counter()
     for name, used_s in items:
@@ -78,6 +78,7 @@ def pytest_runtest_makereport(item, call):
         record("tests", item.nodeid.partition("[")[0], _clock.lap())
         total_s = sum(seconds for kind, _, seconds in _unreported if kind in {"tests", "fixtures"})
         record("folders", os.path.relpath(item.path.parent, item.config.rootpath), total_s)
+        report.cpu_s = total_s
         report.cpu_times = _unreported.copy()
         _unreported.clear()
     return report
@@ -91,4 +92,4 @@ def pytest_runtest_logreport(report):
 def pytest_terminal_summary(terminalreporter, config):
     if config.getoption("cpu_times"):
         for kind, items in sorted(_reported.items()):
-            terminalreporter.write_line("\n".join(describe_largest(kind, items)))
+            terminalreporter.write_line("\n".join(_describe_largest(kind, items)))

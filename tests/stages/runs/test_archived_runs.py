@@ -30,6 +30,8 @@ from stages.runs.registry import STAGES
 from stages.runs.workflow import resolve_settings
 from tests.support.flights import change_manifest, copied, tree
 
+pytestmark = pytest.mark.landing
+
 POINTS = {"054fd56": 3507, "4958b4a": 2149}
 Capture = pytest.CaptureFixture[str]
 both_formats = pytest.mark.parametrize("name", POINTS)

@@ -16,29 +16,17 @@ import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import NamedTuple
-
-import psutil
 
 from tests.support.servers import fork_client
 
 _LONGEST_REQUEST = 1 << 18
 
 
-class _Server(NamedTuple):
-    folder: Path  # for PATH
-    process: int | None = None
-
-    def measure_forks_s(self):
-        """The CPU time of the finished commands."""
-        return sum(psutil.Process(self.process).cpu_times()[2:4]) if self.process else 0.0
-
-
 @contextmanager
 def forked_commands():
-    """A server, whose folder has an `epitransfer` that starts at once. Outside Linux, it is the real one."""
+    """A folder for PATH, with an `epitransfer` that starts at once. Outside Linux, it is the real one."""
     if sys.platform != "linux":
-        yield _Server(Path(sys.executable).parent)
+        yield Path(sys.executable).parent
         return
     with TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
         listener.bind(address := f"{folder}/socket")
@@ -55,7 +43,7 @@ def forked_commands():
             # If the server dies, clients then fail instead of waiting.
             listener.close()
             try:
-                yield _Server(Path(folder), server.pid)
+                yield Path(folder)
             finally:
                 server.terminate()
 

@@ -1,0 +1,1 @@
+"""What `.ci/run` checks, in which order, and what it remembers."""

@@ -81,6 +81,7 @@ class XFeatExtractor:
         """See `Extractor.detect`."""
         return run_in_batches(self._run, pieces, self.device, self.batch, self.notes)
 
+    @torch.inference_mode()
     def _run(self, pieces: Sequence[Bytes], device: torch.device) -> list[Features]:
         model, images = self.model.to(device), pad_images(pieces).to(device)
         found = model.detectAndCompute(images, self.max_features, _THRESHOLD)

@@ -13,7 +13,8 @@ def test_a_frame_has_the_time_of_its_message(tmp_path, encoder, name):
     av = pytest.importorskip("av")
     codec = av.CodecContext.create(encoder, "w")
     codec.width, codec.height, codec.pix_fmt, codec.gop_size, codec.framerate = 64, 64, "yuv420p", 4, 10
-    codec.options = {"tune": "zerolatency", "x265-params": "log-level=none:scenecut=0", "x264-params": "scenecut=0"}
+    own = {"x265-params": "log-level=none:scenecut=0"} if name == "h265" else {"x264-params": "scenecut=0"}
+    codec.options = {"tune": "zerolatency", **own}
     frames = [av.VideoFrame.from_ndarray(np.full((64, 64, 3), 20 * k, np.uint8), "bgr24") for k in range(12)]
     packets = [np.frombuffer(bytes(one), np.uint8) for frame in [*frames, None] for one in codec.encode(frame)]
     rows = [

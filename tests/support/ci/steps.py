@@ -49,7 +49,7 @@ def _run_step(step, folder):
         return []
     print(f"\n== {step.name}: {shlex.join(step.command)}", flush=True)
     journal = folder / f"{step.name}.jsonl"
-    options = ["--journal", str(journal.resolve()), "--continue-on-collection-errors"]
+    options = [f"--journal={journal.resolve()}", "--continue-on-collection-errors"]
     if step.resumes:
         forget_failures(journal)
         options.append("--resume")

@@ -16,6 +16,9 @@ from pipeline.engine.storage import call_storage, find_filesystem, open_file
 
 _READERS = 4
 _CLOCK_TICK_NS = 20_000_000
+# The stamps and digests of the files that this process has hashed; each takes about 500 bytes.
+_HASHED: dict[str, tuple[list[int], str]] = {}
+_MOST_HASHED = 50_000
 
 
 def digest_bytes(data: bytes) -> str:
@@ -32,6 +35,33 @@ def digest_file(path: Path | str) -> str:
     """SHA-256 of a file or URL."""
     with open_file(str(path)) as stream:
         return hashlib.file_digest(stream, "sha256").hexdigest()  # type: ignore[arg-type]  # it has `readinto`
+
+
+class FileVersion:
+    """A file or URL as it is before it is read. A process hashes each version of a local file only once."""
+
+    def __init__(self, location: str) -> None:
+        self._location = location
+        self._stamp = _try_stamp(location)
+        # File times have a resolution of some milliseconds: a change right after the last could get the same time.
+        self._is_settled = bool(self._stamp and time.time_ns() - self._stamp[2] > _CLOCK_TICK_NS)
+
+    @property
+    def known_digest(self) -> str | None:
+        """Its digest, if this process has one, and if the file is still the same."""
+        stamp, digest = _HASHED.get(self._location, (None, None))
+        return digest if stamp == self._stamp == _try_stamp(self._location) else None
+
+    def digest(self, data: bytes | None = None) -> str:
+        """The digest of the file; `data` is its whole content, if that has been read since."""
+        if known := self.known_digest:
+            return known
+        digest = digest_file(self._location) if data is None else digest_bytes(data)
+        if self._stamp and self._stamp == _try_stamp(self._location) and self._is_settled:
+            if len(_HASHED) >= _MOST_HASHED:
+                _HASHED.clear()
+            _HASHED[self._location] = self._stamp, digest
+        return digest
 
 
 # Fields of fsspec's `info` that change with the content, the best first.
@@ -72,9 +102,9 @@ class FileDigests:
             known = self._entries.get(text)
             if known and known[:4] == before:
                 return str(known[4])
-            value = digest_file(text)
-            # File times have a resolution of some milliseconds: a change right after this one could get the same time.
-            if _file_stamp(text) == before and time.time_ns() - before[2] > _CLOCK_TICK_NS:
+            version = FileVersion(text)
+            value = version.digest()
+            if version.known_digest and _file_stamp(text) == before:
                 self._entries[text] = [*before, value]
                 self._changed = True
         except (FileNotFoundError, NotADirectoryError, IsADirectoryError, PermissionError):
@@ -131,6 +161,13 @@ def common_folder(folders: Iterable[str]) -> str:
         return os.path.commonpath(list(folders))
     except ValueError:
         return ""
+
+
+def _try_stamp(location: str) -> list[int] | None:
+    """None for a URL, and for a file that is not there."""
+    with suppress(OSError, ValueError):
+        return None if "://" in location else _file_stamp(location)
+    return None
 
 
 def _file_stamp(path: str) -> list[int]:

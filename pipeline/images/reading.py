@@ -10,7 +10,7 @@ from typing import TypeVar
 import cv2
 import numpy as np
 
-from pipeline.engine.digests import digest_bytes
+from pipeline.engine.digests import FileVersion
 from pipeline.engine.errors import InputError
 from pipeline.engine.storage import open_file
 from pipeline.geometry.arrays import Bytes, Floats
@@ -39,7 +39,8 @@ def prepare_grey(image: ImageFile | Path | str, grey: Bytes) -> Bytes:
 
 def stretch_contrast(grey: Bytes) -> Bytes:
     """Gives a dark or flat image (height, width) more local contrast; others stay as they are."""
-    darkest, brightest = np.percentile(grey[::8, ::8], (5.0, 95.0))
+    # The stable sort of bytes only counts them, and the percentiles of sorted values take little time.
+    darkest, brightest = np.percentile(np.sort(grey[::8, ::8], axis=None, kind="stable"), (5.0, 95.0))
     if brightest - darkest >= _FEWEST_LEVELS:
         return grey
     return np.asarray(cv2.createCLAHE(_CONTRAST_LIMIT, _CONTRAST_TILES).apply(grey), np.uint8)
@@ -73,6 +74,7 @@ def read_bands_with_tags(image: ImageFile) -> tuple[Bands, Radiometry]:
 def read_file(image: ImageFile | Path | str) -> bytes:
     """The bytes of a photo; raises an error if it is gone, or has changed since ingest."""
     location, sha256 = (image.location, image.sha256) if isinstance(image, ImageFile) else (str(image), None)
+    version = FileVersion(location)
     try:
         with open_file(location) as stream:
             data = stream.read()
@@ -85,7 +87,7 @@ def read_file(image: ImageFile | Path | str) -> bytes:
             hint="copy the photo again from the card; if you moved the photos: epitransfer ingest RUN --photos FOLDER",
         ) from error
     # Check the same bytes that are decoded: the file may change between two reads.
-    if sha256 is not None and (found := digest_bytes(data)) != sha256:
+    if sha256 is not None and (found := version.digest(data)) != sha256:
         raise InputError(
             "E-IMAGE-03",
             "the photo has changed since it was first read",
@@ -95,6 +97,12 @@ def read_file(image: ImageFile | Path | str) -> bytes:
             hint="restore the photo, or read all photos again: epitransfer ingest RUN",
         )
     return data
+
+
+def check_photo(image: ImageFile) -> None:
+    """Raises the errors of `read_file`; reads the photo only if this process does not know it yet."""
+    if FileVersion(image.location).known_digest != image.sha256:
+        read_file(image)
 
 
 def _decode(image: ImageFile | Path | str, decode: Callable[[bytes], _Decoded]) -> _Decoded:

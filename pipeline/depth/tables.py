@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain, groupby
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -34,6 +34,7 @@ from pipeline.geometry.epipolar import epipolar_sines
 from pipeline.geometry.matches import SeenLens
 from pipeline.geometry.poses import RelativePose
 from pipeline.geometry.transfer import VirtualView
+from pipeline.images._recent_photos import RecentPhotos
 from schemas import DEPTHS, FURTHER_DEPTHS, TableSchema
 
 _COVARIANCE = ("cov_uu", "cov_uv", "cov_vv")
@@ -94,9 +95,11 @@ def estimate_shards(parts: Sequence[tuple[Path, DepthInputs]]) -> pa.Table:
     return _join_tables(DEPTHS, [estimate_frames([file], inputs)[0] for file, inputs in parts])
 
 
-def estimate_frames(files: Sequence[Path], inputs: DepthInputs) -> tuple[pa.Table, pa.Table]:
-    """The rows of `depths` and of `further_depths` for a shard from `DepthInputs.split`."""
-    search = CornerSearch(inputs.search, inputs.flight, inputs.lenses) if inputs.search else None
+def estimate_frames(
+    files: Sequence[Path], inputs: DepthInputs, photos: RecentPhotos[Any] | None = None
+) -> tuple[pa.Table, pa.Table]:
+    """The rows of `depths` and of `further_depths` for a shard from `DepthInputs.split`; shards may share `photos`."""
+    search = CornerSearch(inputs.search, inputs.flight, inputs.lenses, photos) if inputs.search else None
     matched = chain.from_iterable(_read_pairs(inputs, file) for file in files)
     by_ref = groupby(matched, lambda one: one.pair.ref)
     tables = [_estimate_frame(inputs, search, list(pairs)) for _, pairs in by_ref]

@@ -14,6 +14,7 @@ from pipeline.depth._first_use import CAMERA, LENS, REF, REF_PX, SRC, SRC_PX, es
 from pipeline.engine.tables import distinct_texts, read_table, write_table
 from pipeline.engine.work import Work
 from pipeline.flight import frames_of_pairs
+from pipeline.fusion._evidence import measure_off_side
 from pipeline.fusion.covariances import error_factors, group_covariances
 from pipeline.fusion.depth_observations import DepthObservations, world_points
 from pipeline.fusion.map_accuracy import spread_places
@@ -94,5 +95,7 @@ def compile_kernels() -> None:
     placed = PairPoses.from_camera_poses(REF, SRC)
     points = world_points(REF_PX, SRC_PX, found.depth_m, found.normal, np.ones(1), (LENS, LENS), placed)
     distinct_pixels(CAMERA.project(points.p_in_enu_m))
+    pixels = np.argwhere(np.ones((4, 4))).astype(np.float64)
+    measure_off_side(pixels, *np.ones((3, len(pixels))))
     errors = PoseCovariances.from_blocks(["a"], [("a", "a", np.eye(6))])
     group_covariances(error_factors(points.jacobian.astype(np.float32)), np.zeros((1, 3), np.int64), errors)

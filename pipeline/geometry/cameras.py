@@ -111,6 +111,20 @@ class Camera:
         return replace(self, fx=self.fx * across, fy=self.fy * down, cx=cx, cy=cy)
 
 
+def find_widest_rays(camera: Camera) -> Floats:
+    """(2,) the largest x and y of the rays of the image's corners and sides; NaN if one of these has no ray."""
+    border = [(u, v) for u in (-0.5, camera.cx, camera.width) for v in (-0.5, camera.cy, camera.height)]
+    return np.abs(camera.rays(np.array(border))[:, :2]).max(axis=0)
+
+
+def may_be_in_view(camera: Camera, in_cam: Floats) -> Bools:
+    """Whether points (3, m) may be in the image; faster than a projection."""
+    across, down = find_widest_rays(camera)
+    x, y, z = in_cam
+    # Limits that are NaN exclude nothing.
+    return ~((np.abs(x) > across * z) | (np.abs(y) > down * z))
+
+
 @cache
 def _kernels() -> Any:
     """The compiled loops. Commands that compute no ray do not wait for the import of the compiler."""
@@ -225,6 +239,11 @@ def lens_change(camera: Camera, changed: Camera) -> Floats:
     change = lens_parameters(changed) - before
     change[:2] /= before[:2]
     return change
+
+
+def differentiate_rays(camera: Camera, rays: Floats) -> tuple[Floats, Floats]:
+    """`Camera.pixel_jacobian` and `ray_derivatives` in one pass."""
+    return _slopes(camera, rays, by_lens=True)[1:]
 
 
 def ray_derivatives(camera: Camera, rays: Floats) -> Floats:

@@ -118,17 +118,23 @@ def surface_at_nodes(tie_points: Floats, camera: Camera, small: PhotoLevel) -> F
     return interpolate_inverse_depths(tie_points, camera, nodes.reshape(-1, 2)).reshape(nodes.shape[:2])
 
 
-def share_of_twins(half: PhotoLevel, pixels: Floats) -> float:
-    """Share of pixels (n, 2) with a similar place nearby: high on solar panels, vineyards and car parks."""
+def share_of_twins(half: PhotoLevel, pixels: Floats, least: float = 0.0) -> float:
+    """Share of pixels (n, 2) with a similar place nearby: high on solar panels, vineyards and car parks.
+
+    Once the share must stay below `least`, it is that of the pixels which were tried so far.
+    """
     side, reach, own = _TWIN_PX
     image, border = half.image, side + reach
     places = np.rint(half.pixels(pixels)).astype(np.int64)
     places = places[np.all((places >= border) & (places < np.array(image.shape[::-1]) - border), axis=1)]
-    twins = []
-    for x, y in places[:: max(1, len(places) // _TWIN_SAMPLES)].tolist():
+    twins: list[bool] = []
+    samples = places[:: max(1, len(places) // _TWIN_SAMPLES)].tolist()
+    for x, y in samples:
+        if twins.count(False) > (1.0 - least) * len(samples):
+            break
         around = image[y - border : y + border + 1, x - border : x + border + 1]
         patch = image[y - side : y + side + 1, x - side : x + side + 1]
         found = cv2.matchTemplate(around, patch, cv2.TM_CCOEFF_NORMED)
         found[reach - own : reach + own + 1, reach - own : reach + own + 1] = 0.0
-        twins.append(found.max() > _TWIN_CORRELATION)
+        twins.append(bool(found.max() > _TWIN_CORRELATION))
     return float(np.mean(twins)) if twins else 0.0

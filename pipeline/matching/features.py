@@ -155,21 +155,13 @@ def root_sift(descriptors: AnyArray) -> Singles:
 
 # Largest ratio of best to second-best distance, for matches without a pose.
 _RATIO = 0.75
-# Descriptors that are compared at once; limits the memory.
-_BLOCK = 256
 
 
 def mutual_matches(ref: Singles, src: Singles, ratio: float = _RATIO) -> tuple[Ints, Ints]:
     """Rows of two sets of RootSIFT descriptors that are each other's best match and pass the ratio test."""
-    best, nearest, second = np.zeros(len(ref), np.int64), *np.zeros((2, len(ref)), np.float32)
-    back = np.full(len(src), -1.0, np.float32)
-    for start in range(0, len(ref), _BLOCK):
-        some = slice(start, start + _BLOCK)
-        similarity = ref[some] @ src.T
-        best[some], rows = np.argmax(similarity, axis=1), np.arange(len(similarity))
-        nearest[some], back = similarity[rows, best[some]], np.maximum(back, similarity.max(axis=0))
-        similarity[rows, best[some]] = -1.0
-        second[some] = similarity.max(axis=1)
+    from pipeline.matching._two_nearest import find_two_nearest  # noqa: PLC0415 - numba is slow to import
+
+    best, nearest, second, back = find_two_nearest(ref, src)
     good = (back[best] == nearest) & (1.0 - nearest < ratio**2 * (1.0 - second))
     return np.flatnonzero(good), best[good]
 

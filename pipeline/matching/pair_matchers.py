@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -14,20 +15,21 @@ from pipeline.engine.executors import release_freed_memory
 from pipeline.engine.progress import count_item
 from pipeline.geometry.matches import Matches
 from pipeline.geometry.poses import relative_pose
+from pipeline.images._recent_photos import RecentPhotos
 from pipeline.images.image_files import ImageFile
-from pipeline.matching.features import store_features
+from pipeline.matching.features import prefetch, store_features
 from pipeline.matching.guides import GuidedPair
 from pipeline.matching.matcher import SearchLimits
 from pipeline.matching.matcher_factory import DENSE_MATCHERS, MatcherOptions
-from pipeline.matching.pair_matching import drop_hidden_matches, load_pair_images, load_pairs, match_pair
+from pipeline.matching.pair_matching import PosedImage, drop_hidden_matches, load_pair_images, match_pair
 
 if TYPE_CHECKING:
-    from pipeline.matching.tracker import Tracker
+    from pipeline.matching.tracker import TrackedPhoto, Tracker
 
 TRACK, SIFT = "track", "sift"
 # Items per shard. Dense matchers take seconds per pair, and a shard should not take minutes.
 FEATURE_SHARD, PAIR_SHARD, DENSE_SHARD = 8, 20, 4
-# The tracker prepares each photo once per shard, so shards grow with the flight, once many cores have enough of them.
+# Each process prepares the photos of its shards, so these grow with the flight, once many cores have enough of them.
 TRACKER_SHARD, _ENOUGH_SHARDS = (12, 80), 32
 # Prepared photos that a worker keeps for the next pairs.
 TRACKED_PHOTOS = 24
@@ -81,6 +83,9 @@ class TrackMatcher:
     tracker: Tracker
     fallback: PairMatcher
     cache: Path
+    _photos: RecentPhotos[TrackedPhoto] = field(
+        default_factory=lambda: RecentPhotos(TRACKED_PHOTOS), init=False, repr=False, compare=False
+    )
 
     def shard_size(self, n_pairs: int) -> int:
         """See `PairMatcher.shard_size`."""
@@ -91,15 +96,22 @@ class TrackMatcher:
         for halvings, alike in groupby(pairs, lambda pair: pair.halvings):
             yield from self._track(replace(self.tracker, halvings=halvings), list(alike))
 
+    def _load_pair(self, tracker: Tracker, pair: GuidedPair) -> tuple[TrackedPhoto, TrackedPhoto]:
+        """A photo gets its corners when it is first a ref."""
+
+        def load(image: PosedImage) -> TrackedPhoto:
+            key = image.file, image.camera, tracker.halvings
+            photo = self._photos.get(key, partial(tracker.load, image, self.cache, is_ref=False))
+            if image is pair.ref and not len(photo.corners):
+                photo = self._photos.put(key, tracker.add_corners(photo))
+            return replace(photo, pose=image.pose, tie_points=image.tie_points)
+
+        return load(pair.ref), load(pair.src)
+
     def _track(self, tracker: Tracker, pairs: Sequence[GuidedPair]) -> Iterator[tuple[Matches, str]]:
-        refs = {pair.ref.file for pair in pairs}
-        photos = load_pairs(
-            [(pair.ref, pair.src) for pair in pairs],
-            lambda image: tracker.load(image, self.cache, is_ref=image.file in refs),
-            TRACKED_PHOTOS,
-        )
+        photos = prefetch(partial(self._load_pair, tracker), pairs)
         for pair, (ref, src) in zip(pairs, photos, strict=True):
-            tracked = tracker.match(replace(ref, pose=pair.ref.pose), replace(src, pose=pair.src.pose))
+            tracked = tracker.match(ref, src)
             found = [(drop_hidden_matches(tracked, pair.ref, pair.src), TRACK)]
             if pair.is_needed and tracker.is_lost(ref, found[0][0]):
                 # SIFT's pyramid takes as much memory as all the rest of a run.

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -19,6 +19,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.matches import Matches, MatchRays
 from pipeline.geometry.pair_fit import fit_pair
 from pipeline.geometry.poses import MeasuredPose, RelativePose
+from pipeline.images._recent_photos import RecentPhotos
 from pipeline.images.fixed_pattern import remove_pattern, shows_scene
 from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_colour, read_grey
@@ -177,15 +178,10 @@ def load_pairs(
     pairs: Sequence[tuple[PosedImage, PosedImage]], load: Callable[[PosedImage], Item], most: int
 ) -> Iterator[tuple[Item, Item]]:
     """Loads both images of each pair in order, and the next pair in the background; keeps the last `most` images."""
-    kept: OrderedDict[ImageFile, Item] = OrderedDict()
+    kept = RecentPhotos[Item](most)
 
     def image(source: PosedImage) -> Item:
-        found = kept.pop(source.file, None)
-        kept[source.file] = load(source) if found is None else found
-        # The next pairs share the latest images.
-        while len(kept) > most:
-            kept.popitem(last=False)
-        return kept[source.file]
+        return kept.get(source.file, partial(load, source))
 
     return prefetch(lambda pair: (image(pair[0]), image(pair[1])), pairs)
 

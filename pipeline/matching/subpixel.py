@@ -9,7 +9,8 @@ from dataclasses import dataclass, replace
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import Bools, Bytes, Floats
+from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats
+from pipeline.geometry.cameras import Camera
 from pipeline.geometry.matches import Matches
 from pipeline.images.reading import resize_image, shrunk_size
 from pipeline.matching.patch_options import FitOptions, FitWindow
@@ -23,6 +24,9 @@ CORNER_PATCH, _FEATURE_PATCH = (10, 0.8), (8, 0.7)
 # Avoids a bias by interpolation.
 _BLUR_PX = 0.55
 CORNER_FIT = FitOptions(affine=True, steps=8, reach_px=3.0, still_px=0.05, prior=1.0)
+# For corners whose place is known to a pixel. A kerb or a painted line correlates well anywhere along itself; only its
+# details show the place. Against a laser, half of the matches below this limit were wrong.
+GUIDED_FIT = CORNER_FIT._replace(steps=6, still_px=0.07, least_detail=0.5)
 # Features may lie on edges and be farther away than the tracker's corners.
 _FEATURE_FIT = CORNER_FIT._replace(steps=12, noise_gradient=0.5)
 _FULL_SIZE_FIT = CORNER_FIT._replace(reach_px=2.0)
@@ -46,6 +50,22 @@ class PhotoLevel:
         """Resizes an image of any level; sizes are width and height."""
         return cls(resize_image(image, size), np.array(size) / np.array(full))
 
+    @classmethod
+    def of_camera(cls, grey: Bytes, camera: Camera) -> PhotoLevel:
+        """A photo (height, width), which may be smaller than its camera."""
+        return cls(np.ascontiguousarray(grey), np.array(grey.shape[::-1]) / (camera.width, camera.height))
+
+    def count_halvings(self, longest_px: float) -> int:
+        """How often to halve it, so that its longest side is nearest to this."""
+        return max(0, round(math.log2(max(self.image.shape) / longest_px)))
+
+    def build_pyramid(self, halvings: int) -> list[PhotoLevel]:
+        """This level, and so many more, each at half the size."""
+        levels = [self]
+        for _ in range(halvings):
+            levels.append(levels[-1].halve())
+        return levels
+
     def halve(self) -> PhotoLevel:
         """The level at half the size; an odd last row or column is left out."""
         height, width = (max(1, side // 2) for side in self.image.shape)
@@ -57,11 +77,31 @@ class PhotoLevel:
 
     def pixels(self, full_px: Floats) -> Floats:
         """Converts pixels (n, 2) of the photo."""
-        return (full_px + 0.5) * self.scale - 0.5
+        return (full_px + 0.5) * _simplify(self.scale) - 0.5
 
     def full_pixels(self, pixels: Floats) -> Floats:
         """Converts pixels (n, 2) to those of the photo."""
-        return (pixels + 0.5) / self.scale - 0.5
+        return (pixels + 0.5) / _simplify(self.scale) - 0.5
+
+    def steps(self, full_px: Floats) -> Floats:
+        """Converts differences (n, 2) of the photo's pixels."""
+        return full_px * _simplify(self.scale)
+
+    def scale_warps(self, ref: PhotoLevel) -> Floats | float:
+        """The factors (2, 2) from warps between two photos to those from a level of ref to this one."""
+        return _simplify(self.scale[:, None] / ref.scale)
+
+
+def _simplify(factors: Floats) -> Floats | float:
+    """One number, if all are the same. NumPy multiplies by it several times faster than by short rows."""
+    first, *others = factors.ravel().tolist()
+    return first if all(other == first for other in others) else factors
+
+
+def _transform(warps: AnyArray, steps: Floats) -> Floats:
+    """Products (n, 2) of matrices (n, 2, 2) and vectors (n, 2)."""
+    x, y = steps.T
+    return np.column_stack([warps[:, axis, 0] * x + warps[:, axis, 1] * y for axis in range(2)])
 
 
 def level_sizes(width: int, height: int, matched_px: int) -> list[tuple[int, int]]:
@@ -115,22 +155,24 @@ class PatchFits:
         there = ref.pixels(self.ref_px)
         whole = np.rint(there)
         offset = there - whole
-        change = src.scale[:, None] / ref.scale
+        change = src.scale_warps(ref)
         warp = change * self.warp
         end, fitted, correlation, covariance = fit_patches(
             ref.image,
             src.image,
             # Another memory layout would compile the loops again.
             np.ascontiguousarray(whole, np.int32),
-            np.ascontiguousarray(src.pixels(self.src_px) - np.einsum("nij,nj->ni", warp, offset)),
+            np.ascontiguousarray(src.pixels(self.src_px) - _transform(warp, offset)),
             np.ascontiguousarray(warp, np.float32),
             FitWindow.from_half_size(*patch),
             options,
             _COVARIANCE_PARTS,
         )
-        src_px = src.full_pixels(end + np.einsum("nij,nj->ni", fitted, offset))
-        covariance = covariance / (src.scale[[0, 0, 1]] * src.scale[[0, 1, 1]])
-        return PatchFits(self.ref_px, src_px, fitted / change, correlation.astype(np.float64), covariance)
+        src_px = src.full_pixels(end + _transform(fitted, offset))
+        covariance = covariance / _simplify(src.scale[[0, 0, 1]] * src.scale[[0, 1, 1]])
+        return PatchFits(
+            self.ref_px, src_px, fitted.astype(np.float64) / change, correlation.astype(np.float64), covariance
+        )
 
     def refine(self, ref: Sequence[PhotoLevel], src: Sequence[PhotoLevel], patch: Patch) -> PatchFits:
         """Fits the patches again at every level after the first; a fit that fails there keeps its earlier result."""
@@ -145,8 +187,8 @@ class PatchFits:
 
     def largest_sigma(self) -> Floats:
         """(n,) sigma in the worst direction, px."""
-        uu, uv, vv = np.where(np.isfinite(self.covariance[:, :1]), self.covariance, 1e9).T
-        return np.sqrt(0.5 * (uu + vv) + np.hypot(0.5 * (uu - vv), uv))
+        uu, uv, vv = np.where(np.isfinite(self.covariance[:, 0]), self.covariance.T.copy(), 1e9)
+        return np.sqrt(0.5 * (uu + vv) + np.sqrt(0.25 * (uu - vv) ** 2 + uv**2))
 
 
 def refine_subpixel(

@@ -96,7 +96,9 @@ def _replace_implausible(warps: Floats, otherwise: Floats) -> Floats:
 def inverse_2x2(matrices: Floats) -> Floats:
     """(n, 2, 2) inverses; not finite for singular matrices, where numpy would raise an error."""
     a, b, c, d = (matrices[:, i, j] for i in (0, 1) for j in (0, 1))
-    adjugate = np.array([d, -b, -c, a])
+    determinant = a * d - b * c
+    out = np.empty((len(matrices), 4))
     with np.errstate(divide="ignore", invalid="ignore"):
-        out: Floats = (adjugate / (a * d - b * c)).T.reshape(-1, 2, 2)
-    return out
+        for column, entry in enumerate((d, -b, -c, a)):
+            np.divide(entry, determinant, out=out[:, column])
+    return out.reshape(-1, 2, 2)

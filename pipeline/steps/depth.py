@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain, compress
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 import numpy as np
 import pyarrow as pa
@@ -28,6 +28,7 @@ from pipeline.engine.tables import count_rows, parquet_files, write_table
 from pipeline.engine.work import Work
 from pipeline.flight import Flight, frames_of_pairs, numpy_column, relative_poses_from_table
 from pipeline.geometry.transfer import VirtualView
+from pipeline.images._recent_photos import RecentPhotos
 from pipeline.images.cache import WORKING_PX, ensure_working_copy
 from pipeline.images.image_files import ImageFile
 from pipeline.pairing import two_digits
@@ -95,7 +96,7 @@ def transfer_depths(
     common_scale, usual_depth = survey_depths(plan, files)
     plan = replace(plan, limits=replace(plan.limits, common=common_scale))
     folders.further_depths.mkdir(parents=True, exist_ok=True)
-    transfer = partial(_estimate_shard, folders.further_depths)
+    transfer = partial(_estimate_shard, folders.further_depths, RecentPhotos(COMPLETION_OPTIONS.candidates + 1))
     map_to_dataset(
         work, folders.depths, "depths", transfer, plan.split(files), shard=1, label="shards", total=len(files)
     )
@@ -172,10 +173,12 @@ def _plan_search(inputs: OrientedMatches, frames: Sequence[str], near_m: float, 
     )
 
 
-def _estimate_shard(further_folder: Path, shard: Sequence[tuple[list[Path], DepthInputs]]) -> pa.Table:
+def _estimate_shard(
+    further_folder: Path, photos: RecentPhotos[Any], shard: Sequence[tuple[list[Path], DepthInputs]]
+) -> pa.Table:
     """A part of `depths`. That of `further_depths` is written first, so an interrupted run has both."""
     ((files, inputs),) = shard
-    depths, further = estimate_frames(files, inputs)
+    depths, further = estimate_frames(files, inputs, photos)
     with finished_file(further_folder / files[0].name, further_folder.parent / "unfinished") as temporary:
         write_table(temporary, further)
     return depths

@@ -40,7 +40,7 @@ class _Loops(NamedTuple):
 _KERNELS = (
     _Loops("pipeline.stereo.first_use", ("dense",), 16, "compile_search"),
     _Loops("pipeline.stereo.first_use", ("dense",), 4, "compile_checks"),
-    _Loops("pipeline.matching.patch_kernels", ("match",), 4),
+    _Loops("pipeline.matching.patch_kernels", ("match",), 3),
     _Loops("pipeline.simulation.renderer", ("example",), 3),
     _Loops("pipeline.rasters.first_use", ("surface", "report"), 2),
     _Loops("pipeline.matching.tracker", ("match",), 2, arguments=(_quiet,)),
@@ -50,6 +50,8 @@ _KERNELS = (
     _Loops("pipeline.geometry._nearest_places", ("score",), 1),
     _Loops("pipeline.matching.point_search", ("match",), 1),
     _Loops("pipeline.fusion.flight_fusion", ("fuse",), 1),
+    _Loops("pipeline.geometry._nearest_places", ("ingest", "match", "depth", "fuse"), 1, "compile_neighbours"),
+    _Loops("pipeline.matching._two_nearest", ("ingest",), 1),
     _Loops("pipeline.orientation.quick_sift", ("ingest",), 1),
     _Loops("pipeline.refinement.sparse_cholesky", ("ingest", "refine"), 1),
 )

@@ -8,8 +8,7 @@ import pandas as pd
 import pytest
 
 from pipeline.depth.checks import CONTRADICTED, NO_PARALLAX, find_gross_errors, fit_surface
-from pipeline.matching.subpixel import CORNER_FIT, CORNER_PATCH, PatchFits, PhotoLevel
-from pipeline.matching.tracker import _FINE_FIT
+from pipeline.matching.subpixel import CORNER_FIT, CORNER_PATCH, GUIDED_FIT, PatchFits, PhotoLevel
 
 GRID = np.mgrid[20:400:20, 20:400:20].reshape(2, -1).T.astype(float)
 
@@ -27,8 +26,8 @@ def test_a_patch_on_a_line_fits_only_where_its_details_fit():
         return np.mean(start.refit(photo, photo, CORNER_PATCH, options).correlation > 0.85)
 
     assert accepted(40.0, CORNER_FIT) > 0.3
-    assert accepted(40.0, _FINE_FIT) < 0.02
-    assert accepted(0.5, _FINE_FIT) == 1.0
+    assert accepted(40.0, GUIDED_FIT) < 0.02
+    assert accepted(0.5, GUIDED_FIT) == 1.0
 
 
 def test_most_depths_of_a_pixel_decide():

@@ -28,6 +28,22 @@ def test_compiled_lanes_compute_what_numpy_does():
     np.testing.assert_allclose((total, lowest), (a.sum(), grey.min()), 1e-5)
 
 
+def read_words(pairs, indices, out):
+    store(out, 0, lanes.load_words(pairs, indices, 2))
+    return add_up(lanes.fill(0.25))
+
+
+@pytest.mark.parametrize("loop", [read_words, numba.njit(read_words)], ids=["numpy", "compiled"])
+def test_words_begin_at_any_number_of_a_narrower_type(loop):
+    rng = np.random.default_rng(0)
+    pairs = rng.integers(0, 1 << 16, (5, 8), np.uint16)
+    indices = np.append(rng.integers(0, 39, LANES + 1), 38).astype(np.int32)
+    out = np.zeros(LANES, np.int32)
+    assert loop(pairs, indices, out) == 4.0
+    low, high = (pairs.ravel()[indices[2:] + step].astype(np.int64) for step in (0, 1))
+    np.testing.assert_array_equal(out.view(np.uint32), low + 65536 * high)
+
+
 def test_aligned_zeros_start_a_line_of_the_cache():
     for values in [lanes.make_aligned(size) for size in range(1, 40)]:
         assert values.ctypes.data % 64 == 0

@@ -17,7 +17,7 @@ from pipeline.geometry.arrays import Bytes, Floats
 from pipeline.geometry.matches import Matches
 from pipeline.geometry.poses import RelativePose
 from pipeline.images.reading import read_grey
-from pipeline.matching.subpixel import level_sizes, refine_subpixel
+from pipeline.matching.subpixel import CORNER_FIT, PatchFits, PhotoLevel, level_sizes, refine_subpixel
 from pipeline.matching.warps import predict_affines
 from tests.support.flights import SMALL
 from tests.support.truth.flight_truth import FlightTruth, reprojection_errors
@@ -313,6 +313,17 @@ def test_positions_are_numbers_and_moves_stay_within_reach(
         assert np.isfinite(found.covariance_px2[found.inlier]).all()
         assert (found.covariance_px2[~found.inlier] == (9.0, 0.0, 9.0)).all()
         np.testing.assert_array_equal(found.src_px[~found.inlier], at[~found.inlier][:, 2:])
+
+
+def test_a_patch_in_the_last_corner_of_both_images_is_fitted() -> None:
+    """Its last rows are too short for whole lanes."""
+    noise = cv2.GaussianBlur(np.random.default_rng(0).normal(size=(40, 40)), (0, 0), 1.5)
+    image = np.clip(128.0 + 40.0 * noise / noise.std(), 0, 255).astype(np.uint8)
+    level = PhotoLevel(image[:-1, :-1].copy(), np.ones(2)), PhotoLevel(image, np.ones(2))
+    corner = np.array([[31.0, 31.0]])
+    fits = PatchFits.start(corner, corner - 0.4, np.eye(2)[None]).refit(*level, (6, 0.8), CORNER_FIT)
+    np.testing.assert_allclose(fits.src_px, corner, atol=0.02)
+    assert fits.correlation[0] > 0.99
 
 
 def test_a_match_does_not_depend_on_those_beside_it() -> None:

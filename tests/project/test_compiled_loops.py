@@ -1,6 +1,7 @@
 """Compiled loops check no index and may reorder sums. Python runs their source on the same arguments, as an oracle."""
 
 import copy
+import inspect
 import subprocess
 import sys
 from collections import defaultdict
@@ -17,6 +18,7 @@ from pipeline.fusion import flight_fusion
 from pipeline.geometry._nearest_places import find_nearest_places
 from pipeline.geometry.cameras import Camera, ray_derivatives
 from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
+from pipeline.matching.features import mutual_matches, root_sift
 from pipeline.matching.flow_matcher import sample_bilinear
 from pipeline.matching.tracker import Tracker
 from pipeline.meshes import kernels
@@ -71,7 +73,8 @@ def match():
     )
     assert tracker.match(replace(ref, tie_points=np.array([[50.0, 40.0, DEPTH_M]])), src).inlier.sum() > 12
     tracker.match(ref, src)
-    detect_features(images[0][:56, :56].copy(), 10)
+    features = root_sift(detect_features(images[0][:56, :56].copy(), 10).descriptors)
+    mutual_matches(features, features[::-1].copy())
     sample_bilinear(np.dstack(images).astype(float), np.array([[3.3, 4.7], [-5.0, 500.0], [np.nan, 0.0]]))
 
 
@@ -161,6 +164,14 @@ def arrays_in(value):
         return [] if value is None else [np.asarray(value, float)]
 
 
+def drop_places(loop, result, arguments):
+    """A sample right on a pixel may fall to either side, with the same grey value. Only scratch arrays show it."""
+    names = inspect.signature(loop.py_func).parameters
+    is_sampling = loop.__name__ in {"_fit_patches", "_search_lines"}
+    kept = (value for name, value in zip(names, arguments, strict=False) if name not in {"indices", "shares"})
+    return result, tuple(kept if is_sampling else arguments)
+
+
 @pytest.mark.costly
 @pytest.mark.parametrize("work", [match, refine_and_fuse, search_densely, use_lenses, render, mesh, rasters])
 def test_python_gives_the_results_of_the_compiled_loops(work, monkeypatch):
@@ -185,7 +196,8 @@ def test_python_gives_the_results_of_the_compiled_loops(work, monkeypatch):
         for arguments, expected in made[:CALLS_PER_LOOP]:
             with np.errstate(all="ignore"):
                 found = loop.py_func(*arguments), arguments
-            for ours, theirs in zip(arrays_in(found), arrays_in(expected), strict=True):
+            results = (arrays_in(drop_places(loop, *one)) for one in (found, expected))
+            for ours, theirs in zip(*results, strict=True):
                 size = np.abs(theirs[np.isfinite(theirs)]).max(initial=0.0)
                 # Scores are rounded to bytes. A peak's weight is a second difference of nearly equal correlations in
                 # single precision, which keeps a digit less.

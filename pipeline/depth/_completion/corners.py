@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
-from scipy.spatial import cKDTree
 
 from pipeline.depth.estimation import MethodDepths
 from pipeline.engine.tables import read_columns, read_table, row_runs
 from pipeline.flight import numpy_column, numpy_columns
+from pipeline.geometry._nearest_places import find_neighbours
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.tracks import distinct_pixels, nearest_pixels
 
@@ -75,7 +75,7 @@ def list_tracked_corners(features: Sequence[Path]) -> dict[str, Floats]:
 
 def fit_slopes(xy: Floats, inverse_depth: Floats, rows: Ints, neighbours: int) -> Floats:
     """(n, 2) derivatives of the inverse depth at some of the rays (m, 2), from the neighbours on their own surface."""
-    near = np.asarray(cKDTree(xy, balanced_tree=False).query(xy[rows], neighbours + 1)[1]).T[1:]
+    near = find_neighbours(xy, xy[rows], neighbours + 1)[1].T[1:].copy()
     x, y, z = (values[near] - values[rows] for values in (*xy.T, inverse_depth))
     products = np.array([x * x, x * y, y * y, x * z, y * z])
     damping = _DAMPING * np.mean(x * x + y * y, axis=0)

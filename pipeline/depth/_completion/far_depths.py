@@ -8,21 +8,24 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import numpy as np
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from pipeline.depth._completion.corners import Corners
 from pipeline.depth._completion.search import SearchPlan
 from pipeline.depth.checks import mask_depths
 from pipeline.depth.estimation import FAR_UNCONFIRMED, MethodDepths
-from pipeline.engine.tables import parquet_files, row_runs
+from pipeline.engine.tables import parquet_files, read_columns, row_runs
 from pipeline.flight import numpy_columns
 from pipeline.geometry.arrays import Floats, Ints
-from pipeline.geometry.cameras import Camera
+from pipeline.geometry.cameras import Camera, find_widest_rays
 from pipeline.geometry.tracks import nearest_pixels
 
 _REASONS = np.array(["", FAR_UNCONFIRMED], object)
 # Places besides that of the ref frame.
 _FEWEST_PLACES = 2
+# A ray between the sampled ones of the border may be a little longer.
+_SLANT_ROOM = 1.05
 
 
 def limit_range(
@@ -32,6 +35,9 @@ def limit_range(
 
     `pixels` (n, 2) are those of each pair in ref, and `places` those of the src frames.
     """
+    surely_near_m = _find_surely_near_depth(camera, plan.near_m)
+    if not any(np.any(one.kept & (one.depths.depth_m > surely_near_m)) for by_method in found for one in by_method):
+        return [list(by_method) for by_method in found]
     first = [by_method[0] for by_method in found]
     corners = Corners.of(pixels, first)
     is_accurate = np.zeros(len(corners), np.bool_)
@@ -46,6 +52,12 @@ def limit_range(
         deepest_m[corners.look_up(confirming, some) >= _FEWEST_PLACES] = np.inf
         limited.append([_cut_off(one, deepest_m) for one in by_method])
     return limited
+
+
+def _find_surely_near_depth(camera: Camera, near_m: float) -> float:
+    """No smaller depth reaches the range `near_m`, in any pixel; 0 if the border of the image has no rays."""
+    across, down = find_widest_rays(camera)
+    return float(np.nan_to_num(near_m / (_SLANT_ROOM * np.linalg.norm([across, down, 1.0]))))
 
 
 def _cut_off(found: MethodDepths, deepest_m: Floats) -> MethodDepths:
@@ -65,10 +77,14 @@ def find_far_depths(depths: Path, cameras: Mapping[str, Camera], near_m: float) 
     """Reads one file at a time."""
     farthest_m = 0.0
     counts: Counter[tuple[str, str]] = Counter()
-    columns = ["frame_id", "pair_id", "method", "u", "v", "depth_m", "kept"]
+    columns = ["frame_id", "pair_id", "method", "u", "v", "depth_m"]
+    surely_near_m = min(_find_surely_near_depth(camera, near_m) for camera in cameras.values())
     for file in parquet_files(depths):
-        table = pq.ParquetFile(file).read(columns, use_threads=False)
-        kept = table.filter(table.column("kept"))
+        table = read_columns(file, ["depth_m", "kept"])
+        may_be_far = pc.and_(table.column("kept"), pc.greater(table.column("depth_m"), surely_near_m))
+        if not pc.any(may_be_far).as_py():
+            continue
+        kept = pq.ParquetFile(file).read(columns, use_threads=False).filter(may_be_far)
         values = numpy_columns(kept, ("u", "v", "depth_m"))
         range_m = np.zeros(len(values))
         for frame, rows in row_runs(kept, "frame_id"):

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import lru_cache, partial
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -17,17 +16,18 @@ from pipeline.depth._completion.views import choose_views
 from pipeline.depth._completion.visibility import CornerSurface
 from pipeline.flight import Flight, select
 from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.cameras import may_be_in_view
 from pipeline.geometry.epipolar import epipolar_residuals
 from pipeline.geometry.matches import SeenLens
 from pipeline.geometry.poses import LENS, RelativePose, relative_jacobian, relative_pose_with_covariance
 from pipeline.geometry.tracks import nearest_pixels
+from pipeline.images._recent_photos import RecentPhotos
 from pipeline.images.cache import read_working_copy
 from pipeline.images.fixed_pattern import shows_scene
-from pipeline.matching.point_search import DepthIntervals, LinePieces, search_lines
-from pipeline.matching.subpixel import CORNER_FIT, PatchFits, PhotoLevel
+from pipeline.matching.point_search import DepthIntervals, LinePieces
+from pipeline.matching.subpixel import GUIDED_FIT, PatchFits, PhotoLevel
 from pipeline.matching.warps import inverse_2x2
 
-_FIT = CORNER_FIT._replace(steps=6, still_px=0.07, least_detail=0.5)
 # An interval of this share of the inverse depth gives only the direction of a line.
 _NO_LENGTH = 1e-6
 _BEST_SHARE = 0.1
@@ -84,14 +84,19 @@ class _Surface(NamedTuple):
 
 
 class CornerSearch:
-    """Seeks corners in further photos. It keeps the last photos in memory, since the next ref needs most of them."""
+    """Seeks corners in further photos. It keeps the last `photos`, since the next ref needs most of them."""
 
-    def __init__(self, plan: SearchPlan, flight: Flight, lenses: Mapping[str, SeenLens]) -> None:
+    def __init__(
+        self, plan: SearchPlan, flight: Flight, lenses: Mapping[str, SeenLens], photos: RecentPhotos[Any] | None = None
+    ) -> None:
         self.plan = plan
         self._options = plan.options
         self._flight = flight
         self._lenses = lenses
-        self._photo = lru_cache(plan.options.candidates + 1)(partial(_read_photo, plan, flight))
+        self._photos: RecentPhotos[_Photo] = photos or RecentPhotos(plan.options.candidates + 1)
+
+    def _photo(self, frame: str) -> _Photo:
+        return self._photos.get(frame, partial(_read_photo, self.plan, self._flight, frame))
 
     def seek(self, ref: str, paired: Sequence[str], corners: Corners) -> Iterator[Sighting]:
         """Seeks the weakly held corners, whose depths come from the src frames `paired`."""
@@ -151,10 +156,13 @@ class CornerSearch:
         camera = self._flight.cameras[frame]
         size = camera.width, camera.height
         pose = self._flight.refined_poses[frame]
-        pixels = camera.project((points_m - pose.centre) @ pose.rotation)
+        in_cam = pose.rotation.T @ points_m.T - (pose.centre @ pose.rotation)[:, None]
+        inside = may_be_in_view(camera, in_cam)
+        pixels = camera.project(in_cam.compress(inside, axis=1).T)
         border_px = self._options.border_px * max(1.0, max(size) / self.plan.matching_px)
-        inside = camera.contains(pixels - border_px) & camera.contains(pixels + border_px)
-        inside[inside] = shows_scene(self._flight.images[frame], pixels[inside], size)
+        is_clear = camera.contains(pixels - border_px) & camera.contains(pixels + border_px)
+        is_clear[is_clear] = shows_scene(self._flight.images[frame], pixels.compress(is_clear, axis=0), size)
+        inside[inside] = is_clear
         return inside
 
     def _seek_in(self, src: str, surface: _Surface, rows: Ints) -> Sighting:
@@ -165,7 +173,10 @@ class CornerSearch:
         start = PatchFits.start(surface.pixels[rows], self._project(src, surface.points_m[rows]), lines.warp)
         fits, is_match = self._fit(photos, start)
         # A fit also fails for a plain or a skewed patch. A coarser look tells these from a patch that is not there.
-        coarse_px, likeness = _look_around(photos, start.take(~is_match), lines.to_near[~is_match])
+        failed = start.take(~is_match)
+        along = lines.to_near[~is_match]
+        short_lines = LinePieces(failed.src_px, along, along, failed.warp)
+        coarse_px, likeness, _ = short_lines.search(photos[0].half, photos[1].half, failed.ref_px)
         found_px = fits.src_px.copy()
         found_px[~is_match] = np.where(likeness[:, None] > self._options.unlike, coarse_px, np.inf)
         shift_px = np.linalg.norm(found_px - start.src_px, axis=1) * photos[1].fine.scale[0]
@@ -201,7 +212,7 @@ class CornerSearch:
     def _fit(self, photos: tuple[_Photo, _Photo], start: PatchFits) -> tuple[PatchFits, Bools]:
         """The fitted patches, and which of them are matches."""
         ref, src = photos
-        fits = start.refit(ref.fine, src.fine, self._options.patch, _FIT)
+        fits = start.refit(ref.fine, src.fine, self._options.patch, GUIDED_FIT)
         is_sharp = fits.largest_sigma() * src.fine.scale[0] < self._options.sigma_px
         added_px2 = (self._options.unadjusted_px / src.fine.scale[0]) ** 2
         fits = replace(fits, covariance=fits.covariance + added_px2 * np.array([1.0, 0.0, 1.0]))
@@ -241,12 +252,9 @@ def count_objections(corners: Corners, sightings: Sequence[Sighting], options: C
 
 
 def _read_photo(plan: SearchPlan, flight: Flight, frame: str) -> _Photo:
-    camera = flight.cameras[frame]
-    grey = np.ascontiguousarray(read_working_copy(flight.images[frame], plan.cache))
-    level = PhotoLevel(grey, np.array(grey.shape[::-1]) / (camera.width, camera.height))
-    for _ in range(round(math.log2(max(grey.shape) / plan.matching_px))):
-        level = level.halve()
-    return _Photo(level.blur(), level.halve())
+    whole = PhotoLevel.of_camera(read_working_copy(flight.images[frame], plan.cache), flight.cameras[frame])
+    *_, matched, half = whole.build_pyramid(whole.count_halvings(plan.matching_px) + 1)
+    return _Photo(matched.blur(), half)
 
 
 def _relate_frames(flight: Flight, ref: str, src: str) -> RelativePose:
@@ -256,12 +264,3 @@ def _relate_frames(flight: Flight, ref: str, src: str) -> RelativePose:
     covariance = flight.pose_covariances.of_frames((ref, src, LENS))
     pose = relative_pose_with_covariance(*poses, jacobian @ covariance[:12, :12] @ jacobian.T)
     return replace(pose, by_lens=jacobian @ covariance[:12, 12:])
-
-
-def _look_around(photos: tuple[_Photo, _Photo], start: PatchFits, along: Floats) -> tuple[Floats, Floats]:
-    """The best place (n, 2) within a few pixels on each epipolar line, at half size, and its correlation (n,)."""
-    ref, src = (photo.half for photo in photos)
-    pieces = ref.pixels(start.ref_px), src.pixels(start.src_px), along * src.scale, along * src.scale
-    warp = start.warp * (src.scale[:, None] / ref.scale)
-    places, correlation, _ = search_lines(ref.image, src.image, *map(np.ascontiguousarray, (*pieces, warp)))
-    return src.full_pixels(places), correlation

@@ -111,8 +111,9 @@ def plan_photos(
     }
     range_m = resolve_farthest(context, context.setting("depth.max_range_m"))
     folders = context.scratch / "photos", context.output_path("dense") / DENSE_DEPTH
-    # Earlier versions of fuse did not record it.
-    tile_m = context.facts_of(FuseFacts).tile_m or context.setting("fuse.tile_m") or USUAL_TILE_M
+    # Earlier versions of fuse recorded neither.
+    fused = context.facts_of(FuseFacts)
+    tile_m = fused.dense_tile_m or fused.tile_m or context.setting("fuse.tile_m") or USUAL_TILE_M
     options = replace(options, sky=config.mask_sky)
     if config.maps == "all":
         options = turn_off(options, "smooth_maps")

@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from pipeline.engine.facts import DepthFacts, FuseFacts, IngestFacts, require
+from pipeline.engine.facts import DepthFacts, FuseFacts, IngestFacts
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.fusion.flight_fusion import FusionFolders
@@ -17,8 +17,8 @@ from pipeline.geodesy.enu import LOCAL_WORLD
 from pipeline.geodesy.map_datum import map_geoid
 from pipeline.georeferencing.control_points import with_expected_datum
 from pipeline.points.reprojection import run_transform
-from pipeline.points.tiling import USUAL_TILE_M, choose_tile_size
-from pipeline.steps.fuse import FusedPoints, FuseInputs, fuse_points
+from pipeline.points.tiling import USUAL_TILE_M
+from pipeline.steps.fuse import FusedPoints, FuseInputs, fuse_points, propose_tile_sizes
 from stages.runs.loading import load_control_conversion, load_flight, load_map_facts
 from stages.runs.settings import FuseConfig
 
@@ -28,11 +28,12 @@ _STAC_ITEM = "points.stac.json"
 def run(config: FuseConfig, context: Context) -> str:
     """Fuses the depths tile by tile; writes `points`, their `observations` and a STAC item."""
     inputs = _load(context)
-    limits = FusionLimits(config.min_observations, config.voxel_m, _choose_tile(config, context))
+    tile_m, dense_tile_m = _choose_tiles(config, inputs)
+    limits = FusionLimits(config.min_observations, config.voxel_m, tile_m)
     folders = FusionFolders(context.scratch, context.output_path("points"), context.output_path("observations"))
     points = fuse_points(inputs, limits, folders, context)
     context.output_path(_STAC_ITEM).write_text(json.dumps(points.stac_item, indent=1) + "\n", encoding="utf-8")
-    context.record_facts(FuseFacts(map_datum=load_map_facts(context).map_datum))
+    context.record_facts(FuseFacts(map_datum=load_map_facts(context).map_datum, dense_tile_m=dense_tile_m))
     context.record_facts(points.facts)
     if isinstance(inputs.crs_from_enu, CrsTransform):
         for warning in map_warnings(inputs.crs_from_enu, rerun_command("fuse"), load_control_conversion(context)):
@@ -63,12 +64,14 @@ def _load_transform(context: Context) -> FrameTransform:
     return transform
 
 
-def _choose_tile(config: FuseConfig, context: Context) -> int:
-    depths = context.facts_of(DepthFacts)
-    # Without far depths, the range is only a limit.
-    farthest_m = require(depths.range_m) if depths.near_m else 0.0
-    tile_m = config.tile_m or choose_tile_size(depths.distance_m, farthest_m)
-    return tile_m if config.fits_voxels(tile_m) else USUAL_TILE_M
+def _choose_tiles(config: FuseConfig, inputs: FuseInputs) -> tuple[int, int]:
+    """The edges for sparse points, and for dense ones, which fill the smaller tiles."""
+    if config.tile_m:
+        return config.tile_m, config.tile_m
+    enlarged_m, least_m = propose_tile_sizes(inputs)
+    if not config.fits_voxels(least_m):
+        least_m = USUAL_TILE_M
+    return enlarged_m if config.fits_voxels(enlarged_m) else least_m, least_m
 
 
 def _summarise(points: FusedPoints, crs_name: str) -> str:

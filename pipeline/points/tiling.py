@@ -8,13 +8,17 @@ from functools import cache
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.geometry.groups import number_groups, rows_by_group
 
 USUAL_TILE_M = 100
 _BITS = 16
 # A photo reaches across at most so many tiles. Beyond that, each has a handful of points, and costs a whole file.
 _MOST_TILES_AWAY = 10
+# Each tile costs the time of some thousand points in every later stage. But one process fuses a whole tile, and needs
+# about 1 kB for each of its depths.
+_MOST_DEPTHS = 200_000
+_MOST_ENLARGED = 10
 
 
 def choose_tile_size(distance_m: float | None, farthest_m: float = 0.0) -> int:
@@ -28,6 +32,26 @@ def choose_tile_size(distance_m: float | None, farthest_m: float = 0.0) -> int:
     tile_m = int(min(max(USUAL_TILE_M, least_m), most_m))
     factor = next((factor for factor in (1, 2) if farthest_m <= _MOST_TILES_AWAY * factor * tile_m), 5)
     return factor * tile_m
+
+
+def enlarge_tiles(tile_m: int, centres_m: Floats, depths_per_photo: float) -> int:
+    """The largest edge, up to ten times `tile_m`, whose fullest tile has a moderate number of depths.
+
+    `centres_m` (n, 2) are the places of the photos. The result is 1, 2 or 5 times a power of ten, as `tile_m` is.
+    """
+    power_m = 10 ** (len(str(tile_m)) - 1)
+    edges_m = (factor * power_m for factor in (50, 20, 10, 5, 2))
+    for edge_m in (edge_m for edge_m in edges_m if tile_m < edge_m <= _MOST_ENLARGED * tile_m):
+        if _count_in_fullest_square(centres_m, edge_m) * depths_per_photo <= _MOST_DEPTHS:
+            return edge_m
+    return tile_m
+
+
+def _count_in_fullest_square(places_m: Floats, edge_m: int) -> int:
+    """Of squares at every half edge, since the grid of the map may lie anywhere."""
+    cells = ((places_m - places_m.min(axis=0)) // (0.5 * edge_m)).astype(np.int64)
+    squares = np.concatenate([cells + step for step in ((0, 0), (0, 1), (1, 0), (1, 1))])
+    return int(np.unique(squares, axis=0, return_counts=True)[1].max())
 
 
 def tile_corners(points: Floats, tile_m: int) -> Ints:
@@ -101,11 +125,12 @@ def _tabulate_curve() -> tuple[Ints, Ints]:
 
     The lower bit of a turn swaps x and y, and the upper one mirrors both.
     """
-    turn, x, y = np.indices((4, 256, 256)).reshape(3, -1)
-    distance = np.zeros_like(x)
+    turn, x, y = np.indices((4, 256, 256), np.uint8).reshape(3, -1)
+    distance: AnyArray = np.zeros(len(x), np.uint16)
     for bit in range(7, -1, -1):
         a, b = ((one >> bit ^ turn >> 1) & 1 for one in (x, y))
-        right, upper = np.where(turn & 1, (b, a), (a, b))
+        swap = (a ^ b) & turn
+        right, upper = a ^ swap, b ^ swap
         distance = distance << 2 | (3 * right) ^ upper
         turn = turn ^ (1 - upper) * (1 + 2 * right)
-    return distance, turn
+    return distance.astype(np.int64), turn.astype(np.int64)

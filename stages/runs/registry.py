@@ -79,7 +79,7 @@ _STAGES = (
     ),
     Stage(
         "match",
-        18,
+        19,
         settings.MatchConfig,
         ("frames", "cameras", "pairs", "images", *_ORIENTATION),
         ("matches",),
@@ -102,7 +102,7 @@ _STAGES = (
     ),
     Stage(
         "depth",
-        15,
+        16,
         settings.DepthConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "matches", "relative_poses", "images",
          "features"),
@@ -113,7 +113,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        29,
+        30,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features", "further_depths"),

@@ -54,4 +54,5 @@ class FuseFacts(PointFacts):
     drifting: int = 0
     near_m: float | None = None  # as in `DepthFacts`; the rasters end there
     tile_m: int | None = None
+    dense_tile_m: int | None = None
     accuracy: MapAccuracy | None = None

@@ -20,7 +20,8 @@ class FuseConfig(StageConfig):
     tile_m: Annotated[int, Field(gt=0)] | None = Field(
         None,
         description="Edge of an output tile, a multiple of voxel_m; default: 100 for a scene 5 to 200 m away, else a "
-        "power of ten that suits it; two or five times that if points lie over ten tiles from their photo (m)",
+        "size that suits its distance; sparse points get up to ten times that, as far as a tile then holds at most "
+        "about 200,000 depths (m)",
     )
 
     @model_validator(mode="after")

@@ -5,9 +5,10 @@ from __future__ import annotations
 import csv
 import json
 
+import numpy as np
 import pytest
 
-from pipeline.points.tiling import choose_tile_size
+from pipeline.points.tiling import choose_tile_size, enlarge_tiles
 from pipeline.report.run_data import RunData, covered_area_m2
 from tests.support.files.tag_damages import EditedPhoto
 from tests.support.flights import epitransfer
@@ -24,6 +25,15 @@ def test_tiles_follow_the_distance(distance_m, tile_m):
 @pytest.mark.parametrize(("farthest_m", "tile_m"), [(450.0, 100), (1000.0, 100), (1700.0, 200), (2500.0, 500)])
 def test_far_points_get_larger_tiles(farthest_m, tile_m):
     assert choose_tile_size(190.0, farthest_m) == tile_m
+
+
+@pytest.mark.parametrize(
+    ("least_m", "depths_per_photo", "tile_m"),
+    [(100, 1000, 1000), (100, 3000, 500), (100, 9000, 200), (100, 50_000, 100), (1, 9000, 10), (500, 100, 5000)],
+)
+def test_tiles_grow_until_the_fullest_has_enough_depths(least_m, depths_per_photo, tile_m):
+    strip_m = np.column_stack([np.arange(0.0, 3000.0, 10.0), np.zeros(300)])
+    assert enlarge_tiles(least_m, strip_m - 1234.5, depths_per_photo) == tile_m
 
 
 def map_scaled(flight, folder, scale):

@@ -338,7 +338,8 @@ class RunFolder:
         }
         if manifest != self._stored:
             write_json(self.root / MANIFEST, manifest, self.root / STATE_FOLDER / MANIFEST)
-            self._stored = json.loads(json_text(manifest))
+            # As it would be read again. Without an indent, the encoder is several times faster.
+            self._stored = json.loads(json.dumps(manifest, default=str))
             self.manifest = self._hide_unused()
 
 

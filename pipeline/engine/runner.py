@@ -24,7 +24,7 @@ from pipeline.engine.errors import (
     UsageError,
     quote,
 )
-from pipeline.engine.executors import Executor
+from pipeline.engine.executors import Executor, release_freed_memory
 from pipeline.engine.flight_label import MAP_STAGES, list_inputs, list_origins
 from pipeline.engine.lineage import (
     FOR_LATER_STAGES,
@@ -309,6 +309,8 @@ def run_stage(
         with suppress(OSError):
             write_text(failure, f"{error}\n")
         raise
+    # The next stage needs other sizes.
+    release_freed_memory()
     outputs = {name: _output_entry(folder.digests, work, name) for name in stage.outputs}
     seconds = time.monotonic() - began
     earlier = read_setting_parts(stage, folder, configuration)

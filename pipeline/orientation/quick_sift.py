@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from functools import cache
 from itertools import pairwise
 
 import cv2
@@ -29,6 +30,8 @@ _CELLS, _DIRECTIONS, _SAMPLES, _SAMPLE_SIGMAS = 3, 8, 14, 1.1
 _TURN_BINS, _TURN_SAMPLES, _TURN_SAMPLE_SIGMAS = 36, 10, 1.0
 # Concentration of the von Mises kernel that smooths its histogram.
 _TURN_FOCUS = 6.0
+# Features that are described at once; their gradients then stay in the processor's cache.
+_BLOCK = 128
 
 
 def detect_features(grey: Bytes, most: int) -> Features:
@@ -40,7 +43,8 @@ def detect_features(grey: Bytes, most: int) -> Features:
     parts = []
     for image, step, blobs in layers:
         if len(kept := blobs[blobs[:, 3] >= strengths[0]][:most]):
-            parts.append((step * kept[:, :2].astype(np.float64), _describe(image, kept), kept[:, 3]))
+            described = [_describe(image, kept[first : first + _BLOCK]) for first in range(0, len(kept), _BLOCK)]
+            parts.append((step * kept[:, :2].astype(np.float64), np.concatenate(described), kept[:, 3]))
     pixels, descriptors, strength = map(np.concatenate, zip(*parts, strict=True))
     found = Features(pixels, descriptors, strength, np.ones(len(pixels), np.float32))
     return found.take(np.argsort(-strength, kind="stable")[:most])
@@ -103,10 +107,16 @@ def _fill_extrema(finer: Singles, here: Singles, coarser: Singles, sigma: float,
     return count
 
 
+@cache
+def _make_grid(side: int, spacing: float) -> Singles:
+    """(3, (side + 1)^2) homogeneous coordinates of the samples around a feature."""
+    offsets = spacing * (np.arange(side + 1) - 0.5 * side)
+    return np.stack([*np.meshgrid(offsets, offsets), np.ones((side + 1, side + 1))], dtype=np.float32).reshape(3, -1)
+
+
 def _gradients(image: Singles, blobs: Singles, turn: Singles, side: int, spacing: float) -> tuple[Singles, Singles]:
     """Lengths and angles (n, side^2) of the gradients on a grid around each blob, which is turned by `turn` (n,)."""
-    offsets = spacing * (np.arange(side + 1) - 0.5 * side)
-    grid = np.stack([*np.meshgrid(offsets, offsets), np.ones((side + 1, side + 1))], dtype=np.float32).reshape(3, -1)
+    grid = _make_grid(side, spacing)
     cosine, sine = blobs[:, 2] * np.cos(turn), blobs[:, 2] * np.sin(turn)
     u, v = np.column_stack([cosine, -sine, blobs[:, 0]]) @ grid, np.column_stack([sine, cosine, blobs[:, 1]]) @ grid
     patch = cv2.remap(image, u, v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
@@ -140,6 +150,8 @@ def _cell_weights() -> Singles:
 
 
 _CELL_WEIGHTS, _TURN_WEIGHTS = _cell_weights(), _window(_TURN_SAMPLES, 0.22 * _TURN_SAMPLES)
+_TURNS_RAD = np.arange(_TURN_BINS, dtype=np.float32) * (2.0 * np.pi / _TURN_BINS)
+_TURN_KERNEL = np.exp(_TURN_FOCUS * np.cos(_TURNS_RAD - _TURNS_RAD[:, None]))
 
 
 def _histograms(length: Singles, angle: Singles, bins: int) -> Singles:
@@ -155,24 +167,37 @@ def _add_directions(length: Singles, angle: Singles, bins: int, out: Singles) ->
         for k in range(length.shape[1]):
             place = angle[i, k] * bins / (2.0 * np.pi)
             first = min(int(place), bins - 1)
-            out[i, first] += length[i, k] * (first + 1 - place)
-            out[i, first + 1 - bins] += length[i, k] * (place - first)
+            following = first + 1 if first + 1 < bins else 0
+            out[i, np.uint64(first)] += length[i, k] * (first + 1 - place)
+            out[i, np.uint64(following)] += length[i, k] * (place - first)
 
 
 def _orientations(image: Singles, blobs: Singles) -> Singles:
     """(n,) most frequent direction of the gradients around each blob, rad."""
     length, angle = _gradients(image, blobs, np.zeros(len(blobs), np.float32), _TURN_SAMPLES, _TURN_SAMPLE_SIGMAS)
-    bins = np.arange(_TURN_BINS, dtype=np.float32) * (2.0 * np.pi / _TURN_BINS)
-    smooth = _histograms(length * _TURN_WEIGHTS, angle, _TURN_BINS) @ np.exp(_TURN_FOCUS * np.cos(bins - bins[:, None]))
+    smooth = _histograms(length * _TURN_WEIGHTS, angle, _TURN_BINS) @ _TURN_KERNEL
     peak = np.argmax(smooth, axis=1)
     before, at, after = (smooth[np.arange(len(peak)), (peak + k) % _TURN_BINS] for k in (-1, 0, 1))
-    return bins[peak] + bins[1] * 0.5 * (after - before) / np.maximum(2.0 * at - before - after, 1e-6)
+    return _TURNS_RAD[peak] + _TURNS_RAD[1] * 0.5 * (after - before) / np.maximum(2.0 * at - before - after, 1e-6)
+
+
+@in_place
+def _split_by_direction(length: Singles, angle: Singles, out: Singles) -> None:
+    """Shares each of the gradients (n,) between the two directions (d, n) next to its angle."""
+    half_turn = np.float32(0.5 * _DIRECTIONS)
+    for direction in range(_DIRECTIONS):
+        for k in range(len(length)):
+            apart = abs(angle[k] * np.float32(_DIRECTIONS / (2.0 * np.pi)) - np.float32(direction))
+            share = np.float32(1.0) - (half_turn - abs(apart - half_turn))
+            out[direction, k] = length[k] * share if share > 0.0 else np.float32(0.0)
 
 
 def _describe(image: Singles, blobs: Singles) -> Bytes:
     length, angle = _gradients(image, blobs, _orientations(image, blobs), _SAMPLES, _SAMPLE_SIGMAS)
-    by_direction = _histograms(length.reshape(-1, 1), angle.reshape(-1, 1), _DIRECTIONS)
-    cells = (_CELL_WEIGHTS @ by_direction.reshape(len(blobs), -1, _DIRECTIONS)).reshape(len(blobs), -1)
+    by_direction = np.empty((_DIRECTIONS, *length.shape), np.float32)
+    _split_by_direction(length.ravel(), angle.ravel(), by_direction.reshape(_DIRECTIONS, -1))
+    in_cells = by_direction.reshape(-1, _SAMPLES**2) @ _CELL_WEIGHTS.T
+    cells = in_cells.reshape(_DIRECTIONS, len(blobs), -1).transpose(1, 2, 0).reshape(len(blobs), -1)
     # Values above a quarter of the length are cut off, so that one bright edge does not decide.
     cells *= 4.0 * 255.0 / np.maximum(np.linalg.norm(cells, axis=1, keepdims=True), 1e-6)
     return np.rint(np.clip(cells, 0.0, 255.0)).astype(np.uint8)

@@ -23,6 +23,8 @@ _SAMPLES, _ROUNDS = 30, 4
 _NEAREST, _RATIO = 8, 0.75
 # Features that are compared at once; limits the memory.
 _BLOCK = 1024
+# The same within a word, whose similarities are searched many times, and so should stay in the processor's cache.
+_VOTERS = 96
 
 
 def rank_similar(descriptors: Sequence[Bytes], most: int) -> list[tuple[Ints, Floats]]:
@@ -60,9 +62,9 @@ def _find_nearest(descriptors: Bytes, words: Singles) -> Ints:
 def _vote(descriptors: Singles, photo: Ints) -> Ints:
     """(2, m) photos that vote for each other, from RootSIFT descriptors (n, d) of one word and their photos (n,)."""
     votes = []
-    for start in range(0, len(photo), _BLOCK):
-        own = photo[start : start + _BLOCK]
-        similarity, rows = descriptors[start : start + _BLOCK] @ descriptors.T, np.arange(len(own))
+    for start in range(0, len(photo), _VOTERS):
+        own = photo[start : start + _VOTERS]
+        similarity, rows = descriptors[start : start + _VOTERS] @ descriptors.T, np.arange(len(own))
         similarity[own[:, None] == photo] = -1.0
         nearest, squares = np.zeros((_NEAREST, len(own)), np.int64), np.zeros((_NEAREST, len(own)))
         for rank in range(_NEAREST):

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
-from scipy import fft
+import scipy
 
 from pipeline.geometry.arrays import AnyArray, Floats, Singles
 from pipeline.geometry.cameras import Camera, LensSigmas, adjust_camera
@@ -65,7 +65,7 @@ def match_lenses(
         change = np.zeros(15)
         for number, (step, points, spectra) in enumerate(levels):
             frames = _project(camera, change, points)
-            correlation = fft.ifft2(_spectra(picture, camera, frames) * spectra).real
+            correlation = scipy.fft.ifft2(_spectra(picture, camera, frames) * spectra).real
             # Together, the largest patches are hardly misled by rows of plants.
             shifts = _find_peaks(correlation if number else correlation.sum(axis=0, keepdims=True))
             pixels = frames[:, 0] + ((frames[:, 1:] - frames[:, :1]) * shifts[..., None]).sum(axis=1)
@@ -114,7 +114,7 @@ def _spectra(picture: AnyArray, camera: Camera, frames: Floats) -> AnyArray:
     strength = np.abs(edges) ** 2
     edges = edges * edges / (strength + strength.mean(axis=(1, 2), keepdims=True) + np.float32(1e-30))
     window = np.sqrt(cv2.createHanningWindow((_PATCH, _PATCH), cv2.CV_32F))
-    spectra = fft.fft2((edges - edges.mean(axis=(1, 2), keepdims=True)) * window)
+    spectra = scipy.fft.fft2((edges - edges.mean(axis=(1, 2), keepdims=True)) * window)
     return np.asarray(spectra / (np.abs(spectra) + np.float32(1e-20)) ** _WHITENING)
 
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 
 import numpy as np
-from scipy.fft import irfft2, rfft2
+import scipy
 from scipy.ndimage import gaussian_filter, label
 from scipy.spatial import cKDTree
 
@@ -67,8 +67,8 @@ def _correlate_forms(points: Floats, returns: Floats, cell_m: float) -> Floats:
     ours, theirs = _grid_forms(points, cell_m), _grid_forms(returns, cell_m)
     shape = np.add(ours.shape, theirs.shape) - 1
     # A plain sum of products, so that a small overlap cannot win by chance.
-    spectrum = rfft2(theirs, shape) * rfft2(ours[::-1, ::-1], shape)
-    peak = np.unravel_index(np.argmax(irfft2(spectrum, shape)), shape)
+    spectrum = scipy.fft.rfft2(theirs, shape) * scipy.fft.rfft2(ours[::-1, ::-1], shape)
+    peak = np.unravel_index(np.argmax(scipy.fft.irfft2(spectrum, shape)), shape)
     corners_m = returns[:, :2].min(axis=0) - points[:, :2].min(axis=0)
     return np.append(corners_m + cell_m * (np.subtract(peak, ours.shape) + 1), 0.0)
 

@@ -21,11 +21,13 @@ override OUT := $(value OUT)
 override CLONES := $(value CLONES)
 override SEASON := $(value SEASON)
 export WORKFLOW OUT CLONES SEASON
+# With it, each command would compile Python's bytecode again.
+unexport PYTHONDONTWRITEBYTECODE
 # Benchmarks replace what is in their folder, OUT or else $(1). So it must be new, empty, or marked as theirs.
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-jobs bench-tiles bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
+.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-speed bench-jobs bench-tiles bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -47,6 +49,7 @@ help:
 	@echo "make lint                    check style, types and imports"
 	@echo "make fuzz                    test every reader with 10,000 damaged files, and every property with new cases"
 	@echo "make bench                   compare the depth kernel with OpenCV, and the matchers with the truth"
+	@echo "make bench-speed             time the sparse path on four flights beside release 0.6.0 (OPTIONS=--colmap adds COLMAP)"
 	@echo "make bench-jobs              run the everyday jobs as their users type them: share scored, errors, verdict, time"
 	@echo "make bench-tiles             score rendered flights over real LiDAR tiles: each figure beside its truth"
 	@echo "make bench-poses             refine a simulated flight of thousands of photos: time, memory and errors"
@@ -75,6 +78,7 @@ INSTALLED := pyproject.toml constraints.txt $(wildcard stages/epitransfer/*.py)
 $(CORE): $(INSTALLED)
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet $(PINS) --editable .
+	$(BIN)/python -m compileall -q pipeline schemas stages
 	touch $@
 
 $(WEBMAP): $(CORE)
@@ -84,10 +88,9 @@ $(WEBMAP): $(CORE)
 # The tests import a small part of these packages, and Python compiles that part then.
 $(QUICK): EXTRA := test
 $(READY): EXTRA := dev
-$(QUICK) $(READY): $(INSTALLED)
-	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+$(QUICK) $(READY): $(CORE)
 	$(BIN)/python -m pip install --quiet --no-compile $(PINS) --editable '.[$(EXTRA)]'
-	touch $(CORE) $(QUICK) $@
+	touch $(QUICK) $@
 
 example/workflow.toml: | $(CORE)
 	$(BIN)/epitransfer example example
@@ -190,6 +193,12 @@ lint-imports: $(READY)
 bench: $(READY) example/workflow.toml
 	$(BIN)/python -m benchmarks.speed.kernels
 	$(BIN)/python -m benchmarks.simulated.match_errors example
+
+# Takes about 40 CPU minutes.
+bench-speed: $(READY)
+	$(call claim,runs/speed)
+	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),weedon chia river campus)'
+	$(BIN)/python -m benchmarks.speed.sparse_path $(FLIGHTS) --out "$${OUT:-runs/speed}" $(OPTIONS)
 
 # OPTIONS='--sites town --tie' runs some, tied to their tiles.
 bench-tiles: $(QUICK)

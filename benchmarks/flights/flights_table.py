@@ -118,7 +118,8 @@ def checkpoints_cell(run: Path) -> dict[str, str]:
     return {}
 
 
-def _colmap_cells(flight: Path, *, cached_only: bool) -> dict[str, str]:
+def measure_colmap(flight: Path, *, cached_only: bool) -> dict[str, str]:
+    """The cells of COLMAP in the row of a flight; it runs only the first time."""
     work = flight / "colmap"
     # Written last, so it marks a complete result.
     cost_file = work / "cost.json"
@@ -161,7 +162,7 @@ def main() -> None:
         if not options.score_only:
             run_afresh([*options.program, "run", PROJECT / "workflows" / f"{name}.toml"], run, options.jobs)
         cells = {"flight": name} | run_cells(run, FLIGHTS[name].photos)
-        colmap = _colmap_cells(CACHE / name, cached_only=options.cached_colmap or options.score_only)
+        colmap = measure_colmap(CACHE / name, cached_only=options.cached_colmap or options.score_only)
         if "CPU s" in cells:
             cells["decodings"] = f"{float(cells['CPU s']) / decoding_seconds(CACHE / name):.1f}"
             if "CPU s" in colmap:

@@ -8,19 +8,17 @@ the CPU time is shared out among the steps by their wall times.
 from __future__ import annotations
 
 import argparse
-import io
 import json
 import shutil
 import statistics
 import subprocess
-import sys
-import tarfile
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from benchmarks.flights.flight_data import CACHE, PROJECT
 from benchmarks.flights.flights_table import decoding_seconds
 from benchmarks.speed.two_processes import read_timings
+from benchmarks.support.earlier_commits import call_python, check_out
 from benchmarks.support.measured import measured
 
 CHAIN = {
@@ -59,14 +57,10 @@ def write_workflow(flight: str, files: dict[str, str], path: Path) -> Path:
     return path
 
 
-def _command(source: Path) -> list[str]:
-    return ["env", f"PYTHONPATH={source}", sys.executable, "-P"]
-
-
 def run_chain(source: Path, flight: str, run: Path, files: dict[str, str]) -> Trial:
     """Runs or continues a workflow with the code in `source`."""
     workflow = write_workflow(flight, files, run.with_suffix(".toml"))
-    command = [*_command(source), "-m", "epitransfer", "run", workflow, "--out", run, "--jobs", "1"]
+    command = [*call_python(source), "-m", "epitransfer", "run", workflow, "--out", run, "--jobs", "1"]
     decoding_s = decoding_seconds(CACHE / flight)
     cost = measured(command, run.with_suffix(".log"))
     decoding_s = (decoding_s + decoding_seconds(CACHE / flight)) / 2
@@ -79,21 +73,13 @@ def run_chain(source: Path, flight: str, run: Path, files: dict[str, str]) -> Tr
     return Trial(cost.cpu_s, decoding_s, cost.memory_mib, {name: one / cost.wall_s for name, one in seconds.items()})
 
 
-def _check_out(commit: str, folder: Path) -> Path:
-    if not folder.exists():
-        archive = subprocess.run(["git", "archive", commit], cwd=PROJECT, capture_output=True, check=True)  # noqa: S607
-        with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-            files.extractall(folder, filter="data")
-    return folder
-
-
 def _try(source: Path, flight: str, record: Path, *, keep: bool) -> Trial:
     """A new run; with `keep`, the recorded result of an earlier one if there is one."""
     run = record.with_name(record.stem.rpartition("-")[0])
     if not (keep and record.exists()):
         shutil.rmtree(run, ignore_errors=True)
         compile_loops = "from stages.commands import workers; workers.compile_all()"
-        subprocess.run([*_command(source), "-c", compile_loops], check=True)
+        subprocess.run([*call_python(source), "-c", compile_loops], check=True)
         record.write_text(json.dumps(asdict(run_chain(source, flight, run, CHAIN))), encoding="utf-8")
     return Trial(**json.loads(record.read_text(encoding="utf-8")))
 
@@ -116,7 +102,7 @@ def main() -> None:
     parser.add_argument("--keep", action="store_true", help="take the trials that are recorded in --out")
     options = parser.parse_args()
     out = options.out.absolute()
-    sources = {options.against: _check_out(options.against, out / options.against), "now": PROJECT}
+    sources = {options.against: check_out(options.against, out / options.against), "now": PROJECT}
     print(f"| decodings | {' | '.join(_COLUMNS)} | all | CPU s | MiB |\n|{'---|' * (len(_COLUMNS) + 4)}")
     ratios, remarks = [], []
     for flight in options.flights:

@@ -51,6 +51,7 @@ _KERNELS = (
     _Loops("pipeline.matching.point_search", ("match",), 1),
     _Loops("pipeline.fusion.flight_fusion", ("fuse",), 1),
     _Loops("pipeline.geometry._nearest_places", ("ingest", "match", "depth", "fuse"), 1, "compile_neighbours"),
+    _Loops("pipeline.refinement.flight._lens_loops", ("ingest", "refine"), 1),
     _Loops("pipeline.matching._two_nearest", ("ingest",), 1),
     _Loops("pipeline.orientation.quick_sift", ("ingest",), 1),
     _Loops("pipeline.refinement.sparse_cholesky", ("ingest", "refine"), 1),

@@ -5,12 +5,12 @@ from __future__ import annotations
 import uuid
 from collections.abc import Callable
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 import numpy as np
 import shapely
 from pyproj import CRS
 
-from pipeline.classes.class_map import ClassMap
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.export_settings import ProductOptions
 from pipeline.engine.manifests import PRODUCTS
@@ -23,7 +23,6 @@ from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Floats
 from pipeline.images.image_files import image_files
-from pipeline.measuring.areas import read_area
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import ReprojectedPoints, points_transform
 from pipeline.points.selection import NearPoints, select_area, select_quality
@@ -34,6 +33,9 @@ from pipeline.rasters.surface import Surface, identify_points
 from pipeline.rasters.unseen import DepthMap, list_depth_maps
 from stages.runs.registry import STAGES
 from stages.runs.results import can_use_dense_points, check_unchanged, load_points, read_geoid
+
+if TYPE_CHECKING:
+    from pipeline.classes.class_map import ClassMap
 
 SITE_FILE = "site.npz"
 """The outline of the site, in the output of the stage `surface`."""
@@ -49,7 +51,11 @@ def load_product_points(
     # The export has said what there is to say about these options.
     with send_messages(lambda _: None):
         whole = load_points(folder, options.crs, dense=can_use_dense_points(folder))
-        area = read_area(options.area, whole) if options.area else None
+        area = None
+        if options.area:
+            from pipeline.measuring.areas import read_area  # noqa: PLC0415 - it imports terrain and contours
+
+            area = read_area(options.area, whole)
     whole = _drop_far_points(folder, whole)
     near = select_area(whole, area, margin_m / metres_per_unit(whole.crs)[0])
     return whole, select_quality(near, options.max_quality)
@@ -138,6 +144,8 @@ def load_depth_maps(folder: RunFolder, points: PointDataset) -> list[DepthMap]:
 
 def open_classes(folder: RunFolder, crs: CRS | None = None) -> ClassMap:
     """What the stage `classes` has made; `crs` is that of its options."""
+    from pipeline.classes.class_map import ClassMap  # noqa: PLC0415 - a plain run needs no classes
+
     crs = crs or PointDataset(folder.output_path("points")).crs
     return ClassMap(folder.output_path(PRODUCTS["classes"]), folder.output_path(PRODUCTS["terrain"]), crs)
 

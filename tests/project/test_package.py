@@ -50,4 +50,4 @@ def test_a_run_imports_no_slow_library_that_it_does_not_need() -> None:
     stages = "stages.ingest, stages.pair, stages.match, stages.refine, stages.depth, stages.fuse, stages.score"
     code = f"import sys, stages.commands.run, stages.commands.workers, {stages}; print(*sys.modules)"
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert not {"pandas", "scipy.stats", "scipy.optimize", "fsspec", "torch", "plotly"} & {*imported}
+    assert not {"pandas", "scipy.stats", "scipy.optimize", "scipy.fft", "fsspec", "torch", "plotly"} & {*imported}

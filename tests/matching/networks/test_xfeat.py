@@ -165,6 +165,21 @@ def test_more_columns_of_border_move_no_keypoint_away_from_it(
     assert np.mean(apart == 0.0) >= (0.995 if more == 5 else 0.97)
 
 
+def test_a_network_with_any_weights_gives_features(tmp_path: Path) -> None:
+    """It needs no download, so every machine can try its PyTorch and kornia."""
+    torch.manual_seed(0)
+    state = XFeatModel().state_dict()
+    # A keypoint in the first pixel of each cell.
+    last_bias = [name for name in state if name.startswith("keypoint_head")][-1]
+    state[last_bias][0] = 10.0
+    save_file(state, file := tmp_path / "random.safetensors")
+    weights = WeightsFile(file, "xfeat", hashlib.sha256(file.read_bytes()).hexdigest(), None)
+    image = np.random.default_rng(0).integers(0, 256, (64, 96), np.uint8)
+    (found,) = XFeatExtractor(weights, CPU, [], 96, 20).detect([image])
+    assert found.descriptors.shape == (20, 64)
+    assert not np.any(found.pixels % 8)
+
+
 def test_padding_repeats_the_last_row_and_column() -> None:
     rng = np.random.default_rng(0)
     pieces = [rng.integers(0, 256, (45, 33)).astype(np.uint8) for _ in range(2)]

@@ -29,12 +29,14 @@ USES_OF_EXTRAS = {
     "dji": "tests/readers/logs/test_dji_record.py::test_keys_are_fetched_only_when_asked_and_then_kept",
     "gis": "tests/exports/test_export.py::TestCopc",
     "http": "tests/readers/test_web_server.py::test_photos_on_a_web_server_give_the_same_frames",
-    "networks": "tests/stages/commands/test_matchers_cli.py::test_a_black_photo_has_no_inliers_by_a_network",
+    "networks": "tests/matching/networks/test_xfeat.py::test_a_network_with_any_weights_gives_features",
     "pdf": "tests/report/test_customer_report.py::test_the_pdf_draws_checkpoints_and_ends_with_the_lens",
     "s3": "tests/engine/test_object_storage.py::test_a_flight_in_a_bucket_gives_the_same_bytes",
     "video": "tests/georeferencing/test_ingest_video.py::test_a_video_of_the_example_flight_is_paired_and_matched",
     "webmap": "tests/report/test_web_map.py::test_the_site_has_its_pdf_and_the_licences",
 }
+
+_RUN_WITH_A_NETWORK = "tests/stages/commands/test_matchers_cli.py::test_a_black_photo_has_no_inliers_by_a_network"
 
 _LINT = Step("lint", ("make", "--keep-going", "lint"))
 _MANUAL = Step("manual", ("make", "docs"))
@@ -93,4 +95,6 @@ def plan_release(jobs):
 def plan_extras(jobs):
     """What a user relies on who installs without our pins."""
     uses = _call_pytest(jobs, *USES_OF_EXTRAS.values())
-    return [Step("extras", uses, may_skip=False), _QUICK]
+    # These need weights, which a machine may lack.
+    networks = _call_pytest(jobs, "tests/matching/networks", _RUN_WITH_A_NETWORK)
+    return [Step("extras", uses, may_skip=False), Step("networks", networks), _QUICK]

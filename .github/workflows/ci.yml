@@ -12,7 +12,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [lint, manual, coverage, always, part-1, part-2, part-3, part-4, part-5, part-6, part-7, part-8]
+        step: [lint, manual, coverage, always, part-1, part-2, part-3, part-4, part-5, part-6, part-7, part-8, part-9, part-10]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5

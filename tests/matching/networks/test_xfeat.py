@@ -120,7 +120,8 @@ def test_on_whole_multiples_of_32_the_features_are_kornias_own(
 ) -> None:
     image = np.ascontiguousarray(photo[:576])
     (found,) = built("xfeat").extractor.detect([image])
-    (own,) = plain.detectAndCompute(torch.from_numpy(image)[None, None].float() / 255.0, 2000, 0.05)
+    with torch.inference_mode():
+        (own,) = plain.detectAndCompute(torch.from_numpy(image)[None, None].float() / 255.0, 2000, 0.05)
     assert len(found.pixels) == len(own["keypoints"]) == 2000
     apart, nearest = cKDTree(own["keypoints"].numpy()).query(found.pixels)
     same = apart == 0.0

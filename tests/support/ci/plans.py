@@ -10,8 +10,8 @@ from tests.support.ci.journal import read_journals
 from tests.support.ci.steps import Step
 from tests.support.real_data import PROJECT
 
-# Add one when a part takes more than a quarter of an hour on two cores.
-PARTS = 8
+# Add one when a part takes more than twelve minutes on two cores.
+PARTS = 10
 # CPU seconds for the slow tests of what has changed: seven minutes on two cores.
 _CHANGES_BUDGET_S = 840.0
 TURN = PROJECT / ".ci/turn.toml"

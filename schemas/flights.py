@@ -7,7 +7,7 @@ from schemas.points import BBOX
 
 FLIGHTS = TableSchema(
     "flights",
-    3,
+    4,
     "One row for each flight of a dataset.",
     (
         text("flight_id", "As in its points."),
@@ -38,5 +38,7 @@ FLIGHTS = TableSchema(
         float64("shape_error_m", "m", "Of a typical height, without the datum of the sparse map.", nullable=True),
         Column("shape_source", pa.string(), "As `within_source`; null for flights of earlier versions.", nullable=True),
         Column("clock", pa.string(), "Of all its times: utc, or local if the time zone is unknown.", nullable=True),
+        Column("accepted", pa.bool_(), "Whether the map meets `[accept]`; null without that section.", nullable=True),
+        Column("acceptance", pa.string(), "The limits, with the figures that decided.", nullable=True),
     ),
 )

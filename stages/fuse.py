@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from pipeline.engine.facts import DepthFacts, FuseFacts, IngestFacts
+from pipeline.engine.facts import DepthFacts, FuseFacts, IngestFacts, RefineFacts
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.fusion.flight_fusion import FusionFolders
@@ -52,6 +52,7 @@ def _load(context: Context) -> FuseInputs:
         crs_from_enu=_load_transform(context),
         method=context.setting("depth.methods")[0],
         label=context.label_points(),
+        separate_parts=context.facts_of(RefineFacts).separate_parts,
     )
 
 

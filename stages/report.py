@@ -46,7 +46,8 @@ def run(config: ReportConfig, context: Context) -> str:
         records["fuse"] = {**records["fuse"], "warnings": [*records["fuse"]["warnings"], *differences]}
     records = {name: _restate_settings(name, records) for name in records}
     paths = {name: path for name, path in paths.items() if path.exists()}
-    run_data = RunData(paths, records, temperature_settings(context.configuration))
+    accept = context.configuration.sections.get("accept")
+    run_data = RunData(paths, records, temperature_settings(context.configuration), accept=accept)
     if points := run_data.dense_points or run_data.points:
         orthophoto = paths[PRODUCTS["orthophoto"]] / ORTHOPHOTO_FILE if "orthophoto" in records else None
         run_data = replace(run_data, surface=open_surface(context.folder, points, context), orthophoto=orthophoto)

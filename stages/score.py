@@ -188,20 +188,26 @@ def _list_warnings(score: MapScore, n_frames: int) -> Iterator[str]:
 
 def _summarise(score: MapScore) -> str:
     metrics = score.metrics
-    summary = summarize_scores(metrics) + _describe_alignment(metrics, score.facts)
+    summary = summarize_scores(_without_shift(metrics)) + _describe_alignment(metrics, score.facts)
     if "dense" in metrics:
-        summary += f"; depth maps: {summarize_scores(metrics['dense'])}"
-    finest = metrics.get("dense", metrics)
-    summary += summarize_classes((finest["registered"] or finest)["by_class"])
+        summary += f"; depth maps: {summarize_scores(_without_shift(metrics['dense']))}"
+    summary += summarize_classes(_without_shift(metrics.get("dense", metrics))["by_class"])
     return f"{summary}; {summarize_coverage(metrics['coverage'])}{_describe_reference(score.job)}"
+
+
+def _without_shift(metrics: Mapping[str, Any]) -> dict[str, Any]:
+    """The errors that the report leads with: those after the registration, if there is one."""
+    return {**metrics, **(metrics["registered"] or {})}
 
 
 def _describe_alignment(metrics: Mapping[str, Any], heights: ScoreFacts) -> str:
     """What follows AbsRel in the line of the stage."""
     text = " after the heights were aligned" if heights.height_removed_m else ""
-    if registered := metrics["registered"]:
-        error = registered["methods"][metrics["calibration"]["method"]]["all"]["abs_rel"]
-        text += "" if error is None else f", {error:.4f} after the registration"
+    if metrics["registered"]:
+        text += f"{', and' if text else ''} without the map's shift"
+        delivered = (metrics.get("without_control") or metrics)["methods"][metrics["calibration"]["method"]]["all"]
+        if delivered["n"] and not heights.height_removed_m:
+            text += f" (as delivered {delivered['abs_rel']:.4f})"
     if text and heights.shared_depth_sigma:
         text += f"; that leaves out the error which all depths share (predicted: {heights.shared_depth_sigma:.4f})"
     return text

@@ -4,24 +4,28 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import asdict, replace
+from pathlib import Path
 
 from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
-from pipeline.engine.facts import SurfaceFacts
+from pipeline.engine.facts import FlownCoverage, SurfaceFacts
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.stage import Context
 from pipeline.flight import numpy_columns
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.points.selection import NearPoints, describe_points, select_quality
+from pipeline.rasters._flown_ground import FLOWN_FILE, find_flown_ground
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.coverage import describe_cover
 from pipeline.rasters.ortho.views import outline_surface, sample_surface_points
+from pipeline.rasters.placed_photos import place_photos
 from pipeline.rasters.surface import Surface, identify_points
 from stages.runs.settings import SurfaceConfig
 from stages.runs.surfaces import (
     MARGIN_M,
     SITE_FILE,
+    load_all_photos,
     load_depth_maps,
     load_posed_photos,
     load_product_points,
@@ -65,5 +69,31 @@ def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_P
         outside_share=outside_share,
         **asdict(coverage),
     )
+    if options == OWN_PRODUCT and surface.site and (flown := _measure_flown_ground(folder, surface, output)):
+        facts |= SurfaceFacts(flown=flown)
     context.record_facts(facts)
     return f"cells of {cell_m:.3g} m from {describe_points(points)}; {coverage}{describe_cover(facts)}"
+
+
+def _measure_flown_ground(folder: DeclaredRun, surface: Surface, output: Path) -> FlownCoverage | None:
+    """Writes what is covered and what is missing. None if two photos see no ground, or the run lacks its range."""
+    depths = folder.facts.depth
+    if not (depths.distance_m and (range_m := depths.near_m or depths.range_m)):
+        return None
+    area = None
+    # Without that limit, another area of the exports must not make all products stale.
+    if folder.setting("accept.tests_coverage") and (file := folder.setting("export.area")):
+        from pipeline.measuring.areas import read_whole_area  # noqa: PLC0415 - it imports terrain and contours
+
+        area = read_whole_area(Path(file), surface.points)
+    flight, n_given = load_all_photos(folder)
+    photos = list(place_photos(flight, load_transform(folder, surface.points)))
+    ground = find_flown_ground(photos, surface, depths.distance_m, range_m, area)
+    if not len(ground.covered):
+        return None
+    ground.save(output / FLOWN_FILE)
+    return FlownCoverage(
+        share=round(float(ground.covered.mean()), 4),
+        is_of_area=area is not None,
+        unplaced_share=0.0 if area else round(1.0 - len(photos) / n_given, 4),
+    )

@@ -25,6 +25,7 @@ from threadpoolctl import threadpool_limits
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.flights.flight_over_tile import TileFlight, measure_errors, trace_points, write_flight
 from benchmarks.rules.suite import run_command
+from pipeline.engine._accept_limits import AcceptConfig, check_acceptance
 from pipeline.engine.assessment import assess
 from pipeline.engine.facts import require
 from pipeline.engine.findings import can_judge_shape
@@ -53,6 +54,8 @@ _SITES = {
     "park": _Site("autzen_trim.laz", 50.0, 20.0, 0.03, at=(636480.0, 849130.0), heading_deg=100.0, unit_m=0.3048),
 }
 _CHANGES = ("none", "crowns 1 m lower", "1 return per m2", "crowns thinned, no classes", "a house gone")
+# Limits of `accept.within_m`, in true errors of ground and roofs. No run may pass the first.
+_LIMIT_SHARES = (0.8, 2.0)
 _SHIFTS = ("east_m", "north_m", "height_zero_m")
 
 
@@ -128,6 +131,10 @@ def _list_stated(run: RunFolder) -> dict[str, Any]:
     }
 
 
+def _passes(run: RunFolder, within_m: float) -> bool:
+    return check_acceptance(AcceptConfig(within_m=within_m), run.facts, run.judgement).is_accepted
+
+
 def _run_case(out: Path, flag: str, case: tuple[str, str, int]) -> tuple[str, dict[str, Any]]:
     name, pattern, draw = case
     folder, site = out / f"{name}-{pattern}-{draw}", _SITES[name]
@@ -149,6 +156,8 @@ def _run_case(out: Path, flag: str, case: tuple[str, str, int]) -> tuple[str, di
             f"{key} {value}{' (predicted)' * bool(one and one.get('source') == 'prediction')} / {true[key]:.3f}"
         )
     cells.append(f"within, also beyond the tile - / {true['within_hard_m']:.3f}")
+    passes = {f"passes {share} x": _passes(RunFolder(run), share * true["within_hard_m"]) for share in _LIMIT_SHARES}
+    cells.append(f"within_m {', '.join(name for name, passed in passes.items() if passed) or 'passes none'}")
     within = stated["within"] if stated["within"] and stated["within"]["source"] == "reference" else None
     row |= {
         "within measured": bool(within),
@@ -158,6 +167,7 @@ def _run_case(out: Path, flag: str, case: tuple[str, str, int]) -> tuple[str, di
             abs(one["value"] - true[key]) < 3.0 * one["sigma"] for key in _SHIFTS if (one := stated[key])
         ),
         "good": judged.verdict == "good",
+        **passes,
     }
     return f"{text}{judged.verdict} {json.dumps([one.doubt for one in judged.reasons])}\n  {'; '.join(cells)}", row
 

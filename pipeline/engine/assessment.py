@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from functools import partial
+from operator import attrgetter
 from statistics import fmean
 from typing import Any
 
@@ -126,7 +127,7 @@ def assess(facts: RunFacts, checkpoints: Mapping[str, Any] | None = None) -> Ass
     if facts.fuse.accuracy is None or is_unusable(judge_run(facts)):
         return found
     predicted = _predict(facts, facts.fuse.accuracy)
-    measured = _measure_by_reference(facts)
+    measured = measure_by_reference(facts)
     if checked := max(
         filter(None, (facts.score.checkpoints, facts.refine.checkpoints)), key=lambda one: one.n, default=None
     ):
@@ -134,6 +135,9 @@ def assess(facts: RunFacts, checkpoints: Mapping[str, Any] | None = None) -> Ass
         measured |= _measure_by_checkpoints(checked, rivals, facts.score.reference_sigma_m)
         found = replace(found, checkpoints=checked.n)
     leading = {name: figure for name, figure in measured.items() if not _only_confirms(figure, predicted.get(name))}
+    if describe_small_score(facts) and "within" in leading:
+        # A small part does not show how its heights fit the rest.
+        leading["within"] = max(leading["within"], predicted["within"], key=attrgetter("value"))
     figures: dict[str, Any] = predicted | leading
     if "worst" in figures and figures["worst"].value < figures["within"].value:
         # A larger typical error has refuted this prediction.
@@ -182,7 +186,7 @@ def _predict(facts: RunFacts, expected: MapAccuracy) -> _Figures:
     }
 
 
-def _measure_by_reference(facts: RunFacts) -> _Figures:
+def measure_by_reference(facts: RunFacts) -> _Figures:
     """What the score found, as far as its kind of reference can show it."""
     figures = _measure_plan(facts.score) | _measure_heights(facts) | _measure_depths(facts)
     return _select_shown(figures, find_reference_kind(facts.score))

@@ -177,7 +177,8 @@ def _drop_unset(section: Mapping[str, Any], model: type[BaseModel]) -> dict[str,
     kept: dict[str, Any] = {}
     for key, value in section.items():
         field = model.model_fields[key]
-        if _is_unset(value) and not _is_choice(value, field):
+        is_refused = isinstance(value, str) and not value.strip() and getattr(model, "refuses_empty", False)
+        if _is_unset(value) and not (is_refused or _is_choice(value, field)):
             continue
         if not (isinstance(value, Mapping) and value):
             kept[key] = value

@@ -33,6 +33,7 @@ from pipeline.engine.remarks import Remark
 _RESIDUAL_IMAGE_PX = 1600  # at this size, a median residual of 1 px is too large; good flights stay below 0.3 px
 _LEAST_MAPPED_SHARE = 0.75  # of the photos; ordinary flights lose some to take-off, turns and water
 _LEAST_JOINED_SHARE = 0.9  # of the mapped photos in the largest part; only the logged positions hold the other parts
+_FAR_PART = 10.0  # times the distance of the scene; no photo shows ground that far from its own
 _LEAST_BESIDE_SHARE = 0.5  # of the photos with another strip beside them; the bends of one winding strip give it a few
 _MOST_UNFIT_SHARE = 1.0 / 3.0  # of the pairs that match; see `make bench-replay` for ordinary flights
 _MOST_CONTESTED_SHARE = 0.05  # of the photos; a false pair seldom meets a wrong position by chance
@@ -53,7 +54,7 @@ DOUBTFUL_SIGMAS = 3.0  # chance does not explain three sigmas at half of the poi
 _WRONG_SURVEY_SIGMAS = 6.0  # a survey that is a little worse than stated does not explain six
 MARK_ERROR = 0.001  # of the distance, about three pixels; the marks of surveyed points are often that far off
 _WRONG_SURVEY_ERROR = 0.01  # of the distance; a map with smaller errors still serves many purposes
-_MOST_FAR_CHECKPOINTS = 0.2  # a few that are far off are mistakes in the list; a larger share may be the truth
+MOST_FAR_CHECKPOINTS = 0.2  # a few that are far off are mistakes in the list; a larger share may be the truth
 _LEAST_WITHIN_TWO_SIGMAS = 0.9045  # of the errors against a reference: 95 %, less what one flight's sample explains
 # Of the errors of one part: with fewer, they are over twice their sigmas. One flight has only one tilt and one dome, so
 # it need not reach 95 %.
@@ -191,6 +192,9 @@ def _few_photos_mapped(facts: RunFacts) -> str | None:
 
 
 def _separate_parts(facts: RunFacts) -> str | None:
+    if far := [part for part in facts.fuse.parts if part.distance_m > _FAR_PART * _distance_m(facts)]:
+        sites = [f"that of {part.photo} lies {_format_distance(part.distance_m)} from the largest" for part in far]
+        return f"the photos show several sites: {list_first(sites)}. Map each site alone, unless they belong together"
     if not (parts := facts.depth.parts):
         return None
     # Along one strip, single pairs are usual, and it has a reason of its own.
@@ -200,6 +204,11 @@ def _separate_parts(facts: RunFacts) -> str | None:
     found = [f"{sum(parts[1:])} photos are not joined to the largest part"] if parts[1:] else []
     found += [f"a single pair holds {pluralize(hinged, 'photo')}"] if hinged else []
     return f"{' and '.join(found)}, so the map may have steps"
+
+
+def _format_distance(distance_m: float) -> str:
+    kilometres = distance_m / 1000.0
+    return f"{kilometres:.1f} km" if kilometres >= 1.0 else format_metres(distance_m)
 
 
 def describe_flight_shift(shift: FlightShift) -> str:
@@ -569,7 +578,7 @@ def _checkpoints(facts: RunFacts, *, unusable: bool = False) -> str | None:
             sigma_m.append(min(sigma_m[2], max(expected.within_m, (expected.worst_m or 0.0) / 2.0)))
         errors.append(SurveyError(name=point.name, error_m=error_m, sigma_m=sigma_m))
     off, far = _find_misfits(facts, errors, unusable=unusable), refine.checkpoints_far_off
-    are_many_far = len(far) > _MOST_FAR_CHECKPOINTS * (len(points) + len(far))
+    are_many_far = len(far) > MOST_FAR_CHECKPOINTS * (len(points) + len(far))
     return f"{_list_points(off, far)}, much more than predicted" if off or (are_many_far and not unusable) else None
 
 

@@ -84,7 +84,7 @@ def find_few_checkpoints(facts: RunFacts) -> str | None:
     checked = facts.score.checkpoints or facts.refine.checkpoints
     if (count := checked.n if checked else 0) >= ASPRS_MIN_CHECKPOINTS or not (checked or facts.score):
         return None
-    return f"{pluralize(count, 'checkpoint')}, but ASPRS requires {ASPRS_MIN_CHECKPOINTS} for an accuracy statement."
+    return f"{pluralize(count, 'checkpoint')}, but ASPRS requires {ASPRS_MIN_CHECKPOINTS} for a full test."
 
 
 def find_unrefined_pairs(facts: RunFacts) -> str | None:

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -50,7 +51,7 @@ from schemas import TABLES
 # Keys that do not change the outputs: a stage stays fresh when they change.
 IGNORED_KEYS = frozenset({"max_failed_share"})
 # Fields of a record that depend on the machine, not on the outputs.
-PERFORMANCE_FIELDS = frozenset({"seconds", "timing", "peak_memory_mib", "versions", "checksum"})
+PERFORMANCE_FIELDS = frozenset({"finished", "seconds", "timing", "peak_memory_mib", "versions", "checksum"})
 _SOURCE_PARTS = ("sources", "place of the sources")
 
 
@@ -329,6 +330,7 @@ def run_stage(
         "facts": context.recorded_facts,
         "place": stage.source_folder[0] if stage.source_folder else None,
         "warnings": context.warnings,
+        "finished": datetime.now(UTC).isoformat(timespec="seconds"),
         "seconds": round(seconds, 3),
         "timing": context.clock.to_json(seconds),
         "peak_memory_mib": memory.peak_mib,

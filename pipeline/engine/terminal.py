@@ -8,15 +8,19 @@ import shutil
 import sys
 import textwrap
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TextIO
 
 VERBOSE = threading.Event()
 """While it is set, a terminal gets all details too."""
 
+MEETS_ACCEPT, FAILS_ACCEPT = "The map meets [accept].", "The map fails [accept]."
+
 _COLUMNS = 80
 _GREEN, _YELLOW, _RED = 32, 33, 31
 _COLOURS = {
+    MEETS_ACCEPT: _GREEN,
+    FAILS_ACCEPT: _RED,
     "Verdict: good": _GREEN,
     "Verdict: check": _YELLOW,
     "warning": _YELLOW,
@@ -45,7 +49,10 @@ def show(text: str, stream: TextIO | None = None) -> None:
 def fit_to_terminal(text: str) -> str:
     """Wraps and colours some lines."""
     width = shutil.get_terminal_size().columns
-    return "\n".join(_colour(_wrap(line, width)) for line in text.split("\n"))
+    lines = text.split("\n")
+    # Nothing of a refused map is green.
+    colours = {start: colour for start, colour in _COLOURS.items() if colour != _GREEN or FAILS_ACCEPT not in lines}
+    return "\n".join(_colour(_wrap(line, width), colours) for line in lines)
 
 
 def wrap_lines(lines: Iterable[str]) -> list[str]:
@@ -70,11 +77,11 @@ def _wrap(line: str, width: int) -> str:
     return "\n".join([*lines, *(f"  {one}" for one in command)]).replace("\0", " ")
 
 
-def _colour(line: str) -> str:
+def _colour(line: str, colours: Mapping[str, int]) -> str:
     # The old console of Windows has no TERM, and would print the codes.
     if os.environ.get("NO_COLOR") or os.environ.get("TERM", "dumb") == "dumb":
         return line
-    for start, colour in _COLOURS.items():
+    for start, colour in colours.items():
         if line.startswith(start):
             return f"\x1b[1;{colour}m{start}\x1b[0m{line.removeprefix(start)}"
     return line

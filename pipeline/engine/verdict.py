@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
+from pipeline.engine._acceptance import Acceptance, acceptance_fields
 from pipeline.engine.errors import UnusableMapError
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.findings import FINDINGS, Doubt
@@ -69,6 +70,8 @@ class Gaps:
     without_pixel: float | None = None
     with_points: float | None = None  # share of the site that lies on or between neighbouring points
     parts: int = 1
+    coverage: float | None = None  # as `with_points`, but a share of the ground that was flown, or of an area
+    coverage_of: str | None = None  # which of both
 
     @property
     def is_large(self) -> bool:
@@ -89,6 +92,8 @@ class Gaps:
         for what, share in shares.items():
             if share and share >= _NOTABLE_SHARE:
                 text += f"; {100.0 * share:.0f} % of the site has {what}"
+        if self.coverage is not None:
+            text += f"; points cover {100.0 * self.coverage:.0f} % of {self.coverage_of}"
         return f"{text}."
 
 
@@ -101,6 +106,17 @@ class Judgement:
     gaps: Gaps | None = field(default=None, compare=False)
     # What an export states beside it: the flight, the version, and the errors of the map.
     metadata: Mapping[str, Any] = field(default_factory=dict, compare=False)
+    acceptance: Acceptance | None = None  # the result of `[accept]`; None without that section
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the map fails `[accept]`."""
+        return self.acceptance is not None and not self.acceptance.is_accepted
+
+    @property
+    def needs_warning(self) -> bool:
+        """Whether what is made of the map must say so."""
+        return self.is_refused or self.verdict is not Verdict.GOOD
 
     @property
     def verdict(self) -> Verdict:
@@ -120,8 +136,8 @@ class Judgement:
         return [f"Verdict: {self.verdict}{advice}.", *(reason.sentence for reason in self.reasons)]
 
     def describe(self) -> str:
-        """The same as one paragraph."""
-        return " ".join(self.sentences)
+        """The same as one paragraph, after the result of `[accept]`."""
+        return " ".join(filter(None, (str(self.acceptance or ""), *self.sentences)))
 
 
 def judge_run(facts: RunFacts) -> Judgement | None:
@@ -144,21 +160,35 @@ def _find_gaps(facts: RunFacts) -> Gaps | None:
     parts = len(facts.depth.parts or [0])
     missing, covered = facts.surface.missing_share, facts.surface.covered_share
     with_points = None if missing is None or covered is None else covered * (1.0 - missing)
-    return Gaps(facts.depth.photos, left_out, missing, facts.orthophoto.missing_share, with_points, parts)
+    gaps = Gaps(facts.depth.photos, left_out, missing, facts.orthophoto.missing_share, with_points, parts)
+    flown = facts.surface.flown
+    return replace(gaps, coverage=flown.share, coverage_of=flown.ground) if flown else gaps
 
 
 def join_judgements(by_name: Mapping[str, Judgement | None]) -> Judgement | None:
     """The verdict on what is made of several maps, each reason with the name of its map; None if none has one."""
     known = {name: one for name, one in by_name.items() if one}
     named = [replace(one, text=f"in the {name}, {one.text}") for name, its in known.items() for one in its.reasons]
-    return _worst_first(named) if known else None
+    tested = {name: one.acceptance.criteria for name, one in known.items() if one.acceptance}
+    criteria = tuple(replace(one, text=f"in the {name}, {one.text}") for name, its in tested.items() for one in its)
+    return replace(_worst_first(named), acceptance=Acceptance(criteria) if tested else None) if known else None
 
 
 def verdict_fields(judgement: Judgement | None) -> dict[str, Any]:
-    """The keys `verdict` and `verdict_reasons` of a JSON object; for an export, also its metadata."""
+    """The keys `verdict` and `verdict_reasons` of a JSON object, after those of `[accept]`; then the metadata."""
     if judgement is None:
         return {"verdict": None, "verdict_reasons": []}
-    return {"verdict": judgement.verdict.value, "verdict_reasons": [*map(str, judgement.reasons)], **judgement.metadata}
+    return {
+        **(acceptance_fields(judgement.acceptance) if judgement.acceptance else {}),
+        "verdict": judgement.verdict.value,
+        "verdict_reasons": [*map(str, judgement.reasons)],
+        **judgement.metadata,
+    }
+
+
+def result_fields(judgement: Judgement | None) -> dict[str, Any]:
+    """The same for `--json`, where the keys of `[accept]` are null without that section."""
+    return acceptance_fields(None) | verdict_fields(judgement)
 
 
 def gap_fields(judgement: Judgement | None) -> dict[str, Any] | None:
@@ -177,7 +207,14 @@ def verdict_lines(judgement: Judgement | None) -> list[str]:
     if judgement is None:
         return []
     doubts = dict.fromkeys(reason.doubt for reason in judgement.reasons)
-    return [f"verdict {judgement.verdict}", *(f"verdict_reason {doubt}" for doubt in doubts), *maker_lines(judgement)]
+    verdict = [f"verdict {judgement.verdict}", *(f"verdict_reason {doubt}" for doubt in doubts)]
+    return [*acceptance_lines(judgement), *verdict, *maker_lines(judgement)]
+
+
+def acceptance_lines(judgement: Judgement | None) -> list[str]:
+    """Whether the map meets `[accept]`, as a short comment; none without that section."""
+    acceptance = judgement.acceptance if judgement else None
+    return [f"accepted {json.dumps(acceptance.is_accepted)}"] if acceptance else []
 
 
 def maker_lines(judgement: Judgement | None) -> list[str]:
@@ -191,11 +228,12 @@ def is_unusable(judgement: Judgement | None) -> bool:
 
 
 def warn_of_verdict(judgement: Judgement | None) -> str:
-    """Prints the reasons of a verdict that is not `good`, and returns it as the end of a line of results."""
-    if judgement is None or judgement.verdict is Verdict.GOOD:
+    """Prints why a map is refused or not `good`, and returns that as the end of a line of results."""
+    if judgement is None or not judgement.needs_warning:
         return ""
     say(f"warning: {judgement.describe()}")
-    return f"; verdict: {judgement.verdict}"
+    answer = f"; {judgement.acceptance.answer.lower()}" if judgement.acceptance else ""
+    return f"{answer}; verdict: {judgement.verdict}"
 
 
 def refuse_unusable(judgement: Judgement | None, where: object) -> None:

@@ -146,7 +146,13 @@ def checkpoint_metrics(found: Sequence[GcpError], sigma_m: float, *, independent
         "independent": independent,
         "statement": statement,
         "points": [
-            {"name": one.name, "error_m": one.error_m.tolist(), "sigma_m": one.sigma_m.tolist(), "rays": one.rays}
-            for one in found
+            {
+                "name": one.name,
+                "error_m": one.error_m.tolist(),
+                "sigma_m": one.sigma_m.tolist(),
+                "survey_sigma_m": of_survey.tolist(),
+                "rays": one.rays,
+            }
+            for one, of_survey in zip(found, survey, strict=True)
         ],
     }

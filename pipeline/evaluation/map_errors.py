@@ -8,9 +8,11 @@ from collections.abc import Sequence
 import numpy as np
 from scipy.spatial import KDTree
 
+from pipeline.engine._span import LEAST_SPAN, SURFACE_MARGIN, measure_span
 from pipeline.engine.facts import Estimate, MapRegistration, RemainingErrors
 from pipeline.evaluation._doming import measure_dome
 from pipeline.evaluation._error_checks import FEWEST_ERRORS, check_errors
+from pipeline.evaluation._within_bound import bound_within_error
 from pipeline.evaluation.metrics import describe_errors
 from pipeline.geometry.arrays import Floats
 from pipeline.refinement.control.registration import (
@@ -84,6 +86,22 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
         noise_m=found.noise_m or None,
         problem=None,
     )
+
+
+def measure_reach(found: Registration, covered: Floats, mapped: Floats, mapped_share: float) -> MapRegistration:
+    """How much of a map the registration speaks for, and its bound for all of the map.
+
+    The reference has returns at the places `covered` (m, 2). `mapped` (n, 2) stand for `mapped_share` of the points.
+    """
+    span = mapped_share * measure_span(covered, mapped, SURFACE_MARGIN)
+    if len(found.measured_rows) < FEWEST_ERRORS:
+        return MapRegistration(span=span, ground_span=None, within_bound_m=None)
+    measured = (found.middle_m + found.around_m[found.measured_rows])[:, :2]
+    ground_span = mapped_share * measure_span(measured, mapped, SURFACE_MARGIN)
+    # From a small part, a quadratic says nothing about the rest.
+    places = mapped if ground_span >= LEAST_SPAN else measured
+    bound_m = bound_within_error(measured, found.within_m, places)
+    return MapRegistration(span=span, ground_span=ground_span, within_bound_m=bound_m)
 
 
 def leave_unregistered(problem: str) -> MapRegistration:

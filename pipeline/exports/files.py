@@ -26,6 +26,7 @@ import lazrs
 import numpy as np
 from pyproj import CRS
 
+from pipeline.engine._acceptance import acceptance_fields
 from pipeline.engine.assessment import Assessment
 from pipeline.engine.digests import digest_file
 from pipeline.engine.errors import ResourceError, UsageError
@@ -483,6 +484,7 @@ def _is_remnant_of(present: Path, new: Path) -> bool:
 
 def _holds_only_verdict(path: Path) -> bool:
     optional = {
+        *acceptance_fields(None),
         "flight_id",
         "epitransfer_version",
         *Assessment().to_columns(),

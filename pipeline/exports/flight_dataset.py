@@ -23,6 +23,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from pyproj import CRS
 
+from pipeline.engine._acceptance import acceptance_fields
 from pipeline.engine.assessment import Assessment
 from pipeline.engine.errors import UsageError
 from pipeline.engine.facts import require
@@ -253,6 +254,7 @@ def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: As
         "first_time": min(filter(None, firsts), default=None),
         "last_time": points.last_time_ns,
         "clock": require(points.label).clock,
+        **acceptance_fields(verdict.acceptance if verdict else None),
         "verdict": judged.get("verdict", ""),
         "verdict_reasons": judged.get("verdict_reasons", "[]"),
         **errors.to_columns(),
@@ -284,6 +286,7 @@ def _as_tile(row: _Row) -> TileFile:
 def _build_item(row: _Row, crs: CRS) -> dict[str, Any]:
     label = FlightLabel(row["version"], row["flight_id"], json.loads(row["settings"]), json.loads(row["inputs"]))
     folder = "../" + quote(row["file"].rpartition("/")[0], safe="/=")
-    item = build_stac_item([_as_tile(row)], crs, folder, f"Points with the verdict {row['verdict']}", label)
+    points = "Accepted points" if row.get("accepted") else "Points"
+    item = build_stac_item([_as_tile(row)], crs, folder, f"{points} with the verdict {row['verdict']}", label)
     links = [{"rel": rel, "href": f"../{_COLLECTION}", "type": "application/json"} for rel in ("root", "collection")]
     return item | {"collection": LABEL_KEY, "links": links}

@@ -177,7 +177,8 @@ def _own_records(points: PointDataset, verdict: Judgement | None) -> VLRList:
     records = VLRList()
     if verdict:
         content = json.dumps(verdict_fields(verdict)).encode()
-        records.append(laspy.VLR("EpiTransfer", 1, f"verdict: {verdict.verdict}", content))
+        answer = f"{verdict.acceptance.answer.lower()}; " if verdict.acceptance else ""
+        records.append(laspy.VLR("EpiTransfer", 1, f"{answer}verdict: {verdict.verdict}", content))
     if label := points.label:
         # Programs find the verdict by its user ID alone.
         description = f"made by version {label.version}"[:31]

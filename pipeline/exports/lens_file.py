@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.facts import SharedError
-from pipeline.engine.verdict import Judgement, maker_lines, verdict_fields
+from pipeline.engine.verdict import Judgement, acceptance_lines, maker_lines, verdict_fields
 from pipeline.flight import cameras_from_table, lens_sigmas_from_table, numpy_column
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import READOUT, Camera, LensSigmas
@@ -90,6 +90,7 @@ def write_lens_file(lens: RefinedLens, path: Path, verdict: Judgement | None = N
         _matrix("rectification_matrix", np.eye(3)),
         _matrix("projection_matrix", np.column_stack([matrix, np.zeros(3)])),
         *(f"{name}: {_format([value])}" for name, value in {"readout_s": camera.readout_s, **numbers}.items()),
+        *(f"# {line}" for line in acceptance_lines(verdict)),
         *([f"verdict: {fields['verdict']}"] if verdict else []),
         *(f"# {reason.encode('unicode_escape').decode()}" for reason in fields["verdict_reasons"]),
     ]

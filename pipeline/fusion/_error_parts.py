@@ -9,10 +9,11 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from pipeline.engine.facts import LoosePiece, MapAccuracy, require
+from pipeline.engine.facts import LoosePiece, MapAccuracy, SeparateParts, require
 from pipeline.engine.flight_label import FlightLabel
-from pipeline.engine.tables import parquet_files, read_columns
+from pipeline.engine.tables import count_rows, parquet_files, read_columns
 from pipeline.flight import numpy_column
+from pipeline.fusion._map_parts import select_large_parts, split_into_parts
 from pipeline.geodesy.crs import MetricTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry._datum import SCALE, UP, DatumCovariance, height_jacobian
@@ -42,29 +43,32 @@ def label_datum(label: FlightLabel, datum: DatumCovariance | None, transform: Me
     return replace(label, datum=in_crs.to_json())
 
 
-def summarize_errors(points: PointDataset) -> MapAccuracy:
-    """The predicted errors of points that have a datum."""
+def sample_points(points: PointDataset) -> pa.Table:
+    """Points from all over a map, with the columns that `summarize_errors` needs."""
     step = 1 + points.rows // _MOST_POINTS
-    parts, n_worst = [], 0
-    for table in points.within(None, _COLUMNS):
-        n_worst += int(np.sum(numpy_column(table, "quality") == WORST_QUALITY))
-        parts.append(table.take(np.arange(0, len(table), step)))
-    sample = pa.concat_tables(parts)
+    return pa.concat_tables(table.take(np.arange(0, len(table), step)) for table in points.within(None, _COLUMNS))
+
+
+def summarize_errors(points: PointDataset, sample: pa.Table, separate: SeparateParts | None = None) -> MapAccuracy:
+    """The predicted errors of points that have a datum. Of a map in parts, the worst large part gives them."""
+    parts = select_large_parts(split_into_parts(sample, separate.further_frames if separate else ()))
+    n_worst = count_rows(points.files[0].parent, ["quality"])[WORST_QUALITY,]
     east_m, north_m, local_m, shape_m = (numpy_column(sample, name).astype(np.float64) for name in _COLUMNS[:4])
     datum = require(points.datum)
     by_datum = height_jacobian((coordinates(sample) - datum.centre) * metres_per_unit(points.crs))
     by_datum[:, UP] = 0.0
     within_m = np.sqrt(shape_m**2 + np.sum(by_datum @ datum.covariance * by_datum, axis=1))
+    horizontal_m = np.hypot(east_m, north_m)
     return MapAccuracy(
         local_m=float(np.median(local_m)),
-        shape_m=float(np.median(shape_m)),
-        within_m=float(np.quantile(within_m, _ONE_SIGMA)),
+        shape_m=max(float(np.median(shape_m[rows])) for rows in parts),
+        within_m=max(float(np.quantile(within_m[rows], _ONE_SIGMA)) for rows in parts),
         worst_m=2.0 * float(np.quantile(within_m, 1.0 - _WORST_SHARE)),
         shared_m=float(np.sqrt(datum.covariance[UP, UP])),
-        horizontal_m=float(np.median(np.hypot(east_m, north_m))),
+        horizontal_m=max(float(np.median(horizontal_m[rows])) for rows in parts),
         worst_share=n_worst / points.rows,
-        loose=_find_loose_piece(sample, shape_m, local_m, step),
-        scale=float(np.sqrt(datum.covariance[SCALE, SCALE])),
+        loose=_find_loose_piece(sample, shape_m, local_m, 1 + points.rows // _MOST_POINTS),
+        scale=max(float(np.sqrt(datum.covariance[SCALE, SCALE])), separate.scale if separate else 0.0),
     )
 
 

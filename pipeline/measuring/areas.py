@@ -28,6 +28,8 @@ from pipeline.readers.text.outlines import DrawnShape, Outline, SkippedOutline, 
 
 # A unit this much smaller than that of the map is rarely chosen for a site.
 _TEMPLATE_FACTOR = 0.1
+# An outline that lies farther from the map belongs to another site.
+_NEAR_AREA_M = 500.0
 
 
 @dataclass(frozen=True)
@@ -154,6 +156,15 @@ def read_area(path: Path, points: PointDataset) -> shapely.Geometry:
         say(f"warning: {path.name}: left out {len(skipped) - 5} more")
     # Corners that nearly touch may cross in another CRS.
     return shapely.union_all(shapely.make_valid([one.polygon for one in areas], method="structure"))
+
+
+def read_whole_area(path: Path, points: PointDataset) -> shapely.Geometry:
+    """As `read_area`, with the outlines beside the map too: their ground was asked for, and is missing."""
+    on_map = read_area(path, points)
+    margin = _NEAR_AREA_M / metres_per_unit(points.crs)[0]
+    around = np.add(points.bounds, np.repeat([-margin, margin], 3)).tolist()
+    near, _ = place_outlines(read_outlines(path)[0], points.crs, around)
+    return shapely.union_all([on_map, *shapely.make_valid([one.polygon for one in near], method="structure")])
 
 
 def clip_terrain(terrain: TerrainModel, area: shapely.Geometry | None) -> TerrainModel:

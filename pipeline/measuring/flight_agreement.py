@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -67,7 +67,7 @@ def judge_agreement(changes: SurfaceChanges, stated: StatedErrors | None, maps: 
     text = f"{'; '.join(texts)}. {_REMEDY}"
     reason = VerdictReason(ComparisonDoubt.FLIGHTS, text, Verdict.UNUSABLE if is_misfit else Verdict.CHECK)
     others = maps.reasons if maps else ()
-    return Judgement((reason, *others) if is_misfit else (*others, reason))
+    return replace(maps or Judgement(), reasons=(reason, *others) if is_misfit else (*others, reason))
 
 
 def _find_contradictions(changes: SurfaceChanges, stated: StatedErrors) -> list[Contradiction]:

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from pipeline.engine.facts import RunFacts
+from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geometry.arrays import Floats
 from pipeline.orientation.log_checks import SOURCE
 from pipeline.rasters.grid import round_up
@@ -24,6 +26,7 @@ class CameraShifts:
     adjusted_m: Floats  # (n, 3) ENU
     shift_m: Floats  # (n, 3) adjusted minus logged
     n_others: int  # usable photos whose position is not from the log, or was not adjusted
+    datum_offset_m: float | None = None  # removed from the heights, if the log has another zero than the map
 
     @classmethod
     def of(cls, run: RunData) -> CameraShifts | None:
@@ -37,7 +40,10 @@ class CameraShifts:
             return None
         adjusted_m = np.array([run.flight.refined_poses[name].centre for name in frames])
         logged_m = np.array([run.flight.logged_poses[name].centre for name in frames])
-        return cls(frames, adjusted_m, adjusted_m - logged_m, run.poses.num_rows - len(frames))
+        shift_m = adjusted_m - logged_m
+        offset_m = float(shift_m[:, 2].mean()) if _has_other_zero(run.recorded) else None
+        shift_m[:, 2] -= offset_m or 0.0
+        return cls(frames, adjusted_m, shift_m, run.poses.num_rows - len(frames), offset_m)
 
     @property
     def magnification(self) -> float:
@@ -55,3 +61,11 @@ class CameraShifts:
     def caption(self) -> str:
         """How to read these lines."""
         return f"Dots are adjusted cameras. Their lines point to the logged positions, at {self.magnification:g} : 1."
+
+
+def _has_other_zero(facts: RunFacts) -> bool:
+    """Whether control points or a reference gave the map heights that those of the log cannot be converted to."""
+    datum = facts.refine.map_datum
+    if datum is None:
+        return False
+    return bool(facts.refine.site_grid) or datum.frame_heights != MapDatum.from_facts(facts.ingest).frame_heights

@@ -2,46 +2,53 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from pipeline.engine._acceptance import Acceptance
 from pipeline.engine._workflow_hints import WORKFLOW_FILE
 from pipeline.engine.assessment import assess
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.remarks import find_overruled
-from pipeline.engine.terminal import align_columns, wrap_lines
+from pipeline.engine.terminal import FAILS_ACCEPT, MEETS_ACCEPT, align_columns, wrap_lines
 from pipeline.engine.verdict import Judgement, is_unusable, judge_run
 from pipeline.report._accuracy_table import AccuracyNote, Row, list_notes, needs_control, tabulate_accuracy
 
 _Records = Mapping[str, Mapping[str, Any]]
-_MOST_LINES = 22
+_MOST_LINES, _COLUMNS = 22, 80
 # With points on less of the site, whole woods or roofs are missing.
 _WELL_COVERED = 0.8
 
 
-def describe_accuracy(records: _Records) -> str:
+def describe_accuracy(records: _Records, acceptance: Acceptance | None = None) -> str:
     """All of it as one paragraph; empty before `fuse`."""
     judgement, table, notes = _compose(records)
     if judgement is None:
         return ""
     meaning = [] if is_unusable(judgement) else [judgement.meaning]
     rows = [f"{name}: {measured} (predicted: {predicted})." for name, predicted, measured in table[1:]]
-    return " ".join([judgement.describe(), *meaning, *rows, *(f"{one.label}: {one.text}" for one in notes)])
+    verdict = replace(judgement, acceptance=acceptance).describe()
+    return " ".join([verdict, *meaning, *rows, *(f"{one.label}: {one.text}" for one in notes)])
 
 
-def describe_accuracy_in_lines(records: _Records, *, is_brief: bool = False, footer: Sequence[str] = ()) -> list[str]:
+def describe_accuracy_in_lines(
+    records: _Records, *, is_brief: bool = False, footer: Sequence[str] = (), acceptance: Acceptance | None = None
+) -> list[str]:
     """The same in lines of 80 columns. A brief text leaves out what does not fit on one screen with its `footer`."""
     judgement, table, notes = _compose(records, WORKFLOW_FILE.get())
     if judgement is None:
         return []
     notes = [one for one in notes if not (is_brief and one.is_detail)]
     reasons = len(judgement.reasons)
+    first = _list_acceptance(acceptance, is_brief=is_brief) if acceptance else []
     while True:
         below = [f"  {one.label:<10}{one.text}" for one in notes]
-        lines = wrap_lines([*_list_verdict(judgement, reasons), *align_columns(table), *below, *footer])
+        lines = wrap_lines([*first, *_list_verdict(judgement, reasons), *align_columns(table), *below, *footer])
         if not is_brief or len(lines) <= _MOST_LINES or not (reasons or notes):
             return lines
         # The first reason counts more than any note but the coverage, and the shift more than further reasons.
@@ -49,6 +56,13 @@ def describe_accuracy_in_lines(records: _Records, *, is_brief: bool = False, foo
             notes.pop()
         else:
             reasons -= 1
+
+
+def _list_acceptance(acceptance: Acceptance, *, is_brief: bool) -> list[str]:
+    """Not indented: released Makefiles take each indented line for a part of the verdict."""
+    if acceptance.is_accepted and is_brief:
+        return [MEETS_ACCEPT]
+    return [MEETS_ACCEPT if acceptance.is_accepted else FAILS_ACCEPT, *textwrap.wrap(str(acceptance), _COLUMNS)]
 
 
 def _list_verdict(judgement: Judgement, reasons: int) -> list[str]:

@@ -16,6 +16,7 @@ import shapely
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError
 from pipeline.engine.export_settings import Index
 from pipeline.engine.facts import require
+from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.run_folder import DENSE_DEPTH
 from pipeline.engine.verdict import is_unusable
 from pipeline.engine.work import Work
@@ -29,6 +30,7 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.radiometry.bands import open_band
 from pipeline.radiometry.indices import spread_index_colours
 from pipeline.radiometry.temperature import find_measurement
+from pipeline.rasters._flown_ground import FLOWN_FILE, FlownGround
 from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.coverage import Coverage
 from pipeline.rasters.grid import Grid
@@ -60,6 +62,8 @@ _LONGEST_PX = 8_000  # WebP has at most 16,383 pixels per side
 _BETTER = 1.3  # a photo shows a cell better than the photos before it if its merit is 1.3 times theirs
 _BETTER_SHARE = 0.04  # of its cells; a photo that shows fewer of them better is left out
 _LEAST_SHARE = 0.25  # of the points; an orthophoto with fewer is no map of them
+_MOST_COVERAGE_CELLS = 500  # along a side
+_COVERAGE_COLOURS = ((0.0, "#c2185b"), (50.0, "#f3e9d2"), (100.0, "#1f66b0"))
 _FILLED_GREY, _MISSING_PINK = 170, (250, 205, 215)
 # East, north, up: from the north-west, as in printed maps.
 _SUN = (-0.5, 0.5, math.sqrt(0.5))
@@ -186,8 +190,26 @@ def build_map_layers(
         *_measured_layers(run, site, drape, zoom, previews),
         *([photo] if photo else []),
         *([replace(surface, sigmas_m=None)] if is_unusable(run.judgement) else [surface, *sigmas]),
+        *_draw_coverage(run, box),
         coarse("overlap", site.overlap[at], "overlap (photos)"),
     )
+
+
+def _draw_coverage(run: RunData, box: Sequence[float] | None) -> Iterator[MapLayer]:
+    """The ground that was flown, and what it lacks. It may reach far beyond the other layers."""
+    flown, folder = run.recorded.surface.flown, run.paths.get(PRODUCTS["surface"])
+    if not (flown and folder):
+        return
+    ground = FlownGround.load(folder / FLOWN_FILE)
+    west, south, east, north = box or (*ground.centres.min(axis=0), *ground.centres.max(axis=0))
+    cell = max(ground.cell, max(east - west, north - south) / _MOST_COVERAGE_CELLS)
+    grid = Grid.covering((west, south, east, north), cell)
+    cells, is_inside = grid.cell_numbers(ground.centres)
+    count, total = (np.bincount(cells, one, grid.rows * grid.columns) for one in (None, ground.covered[is_inside]))
+    if count.any():
+        percent = (100.0 * total / np.where(count, count, np.nan)).reshape(grid.shape).astype(np.float32)
+        caption = f"The share of {flown.ground} that has measured points. Red is missing."
+        yield MapLayer("coverage", grid, None, percent, "coverage (%)", _COVERAGE_COLOURS, caption)
 
 
 def _count_gaps(

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from pipeline.engine.digests import digest_json
-from pipeline.engine.verdict import Judgement, Verdict
+from pipeline.engine.verdict import Judgement
 from pipeline.marking.carrying import Crop
 from pipeline.marking.gcp_file import UNMARKED, format_head, format_position, format_sigmas, rounded_pixel
 from pipeline.marking.loose_maps import FEWEST_MARKED, MOST_MISFIT, PREVIEW_PX, UPSIDE_DOWN, photo_files
@@ -67,7 +67,7 @@ def render_marks_page(
         data=data | {"key": digest_json(data)},
         run=run,
         survey=Path(marked.survey.where).name,
-        verdict=judgement.describe() if judgement and judgement.verdict is not Verdict.GOOD else "",
+        verdict=judgement.describe() if judgement and judgement.needs_warning else "",
     )
 
 

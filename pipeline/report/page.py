@@ -16,12 +16,13 @@ from markupsafe import Markup
 from pipeline.engine._rounding import format_estimate
 from pipeline.engine.facts import RunFacts, require
 from pipeline.engine.lengths import label_lengths
-from pipeline.engine.verdict import Judgement
+from pipeline.engine.verdict import Judgement, is_unusable
 from pipeline.flight import cameras_from_table
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_parameters
 from pipeline.rasters.ground_view import measure_ground_share
 from pipeline.report import error_figures, map_figures, photo_figures, summary
+from pipeline.report._asprs import SCOPE, state_accuracy
 from pipeline.report._camera_shifts import CameraShifts
 from pipeline.report._folders import hide_folder, hide_input_folders
 from pipeline.report.figures import (
@@ -38,7 +39,7 @@ from pipeline.report.figures import (
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer, find_surface
 from pipeline.report.quality_checks import MapGaps
-from pipeline.report.run_data import RunData, delivered_checkpoints
+from pipeline.report.run_data import RunData, checkpoint_places, delivered_checkpoints
 from pipeline.report.summary import Overview, build_overview, find_interval, untrained_methods
 from pipeline.report.web_pages import join_scripts
 from pipeline.report.web_preview import build_preview
@@ -68,6 +69,7 @@ class ReportTable:
     note: str = ""
     strong: frozenset[tuple[int, int]] = frozenset()  # cells in bold: (row, column)
     texts: frozenset[int] = frozenset()  # columns with text, aligned to the left
+    wide: frozenset[int] = frozenset()  # columns with coordinates
 
 
 def accuracy_tables(metrics: Mapping[str, Any], untrained: frozenset[str]) -> tuple[ReportTable, ...]:
@@ -155,6 +157,37 @@ def checkpoint_table(checkpoints: Mapping[str, Any] | None) -> ReportTable | Non
     axes = ("east", "north", "height")
     head = ("Checkpoint", *(f"Error {axis} (m)" for axis in axes), *(f"Sigma {axis} (m)" for axis in axes), "Photos")
     return ReportTable("Errors at the checkpoints", head, tuple(rows), str(checkpoints.get("statement") or ""))
+
+
+def list_checkpoint_tables(run: RunData, checkpoints: Mapping[str, Any] | None) -> list[ReportTable]:
+    """The statements of accuracy that the checkpoints allow, and their coordinates and errors."""
+    if (errors := checkpoint_table(checkpoints)) is None:
+        return []
+    errors = _add_surveyed_places(errors, run)
+    # The statements are on the whole flight, and may name points beyond an area.
+    is_stated = run.area is None and not is_unusable(run.judgement)
+    if not (is_stated and (rows := state_accuracy(run.recorded, run.accept))):
+        return [errors]
+    statements = ReportTable("Accuracy statement (ASPRS)", (), tuple(rows), SCOPE, texts=frozenset({1}))
+    return [statements, replace(errors, note="The map minus the survey.")]
+
+
+def _add_surveyed_places(table: ReportTable, run: RunData) -> ReportTable:
+    places = checkpoint_places(run)
+    if run.points is None or not places:
+        return table
+    level, up = unit_symbols(run.points.crs)
+    digits = 8 if run.points.crs.is_geographic else 3
+
+    def format_place(name: str) -> tuple[str, ...]:
+        if name not in places:
+            return "", "", ""
+        x, y, z = places[name]
+        return f"{x:.{digits}f}", f"{y:.{digits}f}", f"{z:.3f}"
+
+    head = (table.head[0], f"Surveyed x ({level})", f"Surveyed y ({level})", f"Surveyed z ({up})", *table.head[1:])
+    rows = tuple((name, *format_place(name), *errors) for name, *errors in table.rows)
+    return replace(table, head=head, rows=rows, wide=frozenset({1, 2, 3}))
 
 
 def control_table(control: Mapping[str, Any] | None) -> ReportTable | None:
@@ -246,6 +279,8 @@ def camera_shift_tables(run: RunData) -> Iterator[ReportTable]:
         ("Largest", *map(format_number, np.abs(shift_m).max(axis=0))),
     )
     note = f"Of {len(shift_m)} photos. This shows how well log and map agree, and is no check of the map."
+    if shifts.datum_offset_m is not None:
+        note += f" The log has another height datum, so the mean of {shifts.datum_offset_m:+.2f} m is taken off."
     if shifts.n_others:
         note += f" Not counted: {shifts.n_others} that were not adjusted, or whose position comes from the photos."
     head = ("Adjusted minus logged", "East (m)", "North (m)", "Height (m)")
@@ -478,7 +513,7 @@ def _accuracy_section(run: RunData) -> Section:
     depth_errors = variants.pop(-1 if metrics.get("registered") else 1) if variants else None
     tables = (
         depth_errors,
-        checkpoint_table(delivered_checkpoints(run)),
+        *list_checkpoint_tables(run, delivered_checkpoints(run)),
         _shifted_checkpoint_table(metrics),
         *control_tables(run.recorded),
         *group_tables(run.recorded),

@@ -20,7 +20,7 @@ from pipeline.engine.facts import require
 from pipeline.engine.findings import FINDINGS
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.progress import pluralize, say
-from pipeline.engine.verdict import Judgement, is_unusable, maker_lines
+from pipeline.engine.verdict import Judgement, acceptance_lines, is_unusable, maker_lines
 from pipeline.engine.work import Work
 from pipeline.measuring.areas import Area
 from pipeline.measuring.volume import Volume
@@ -32,10 +32,10 @@ from pipeline.report.map_layers import MapLayer, SurfaceLayer, build_map_layers
 from pipeline.report.page import (
     ReportTable,
     camera_shift_tables,
-    checkpoint_table,
     control_tables,
     group_tables,
     lens_tables,
+    list_checkpoint_tables,
 )
 from pipeline.report.print_maps import clip_layer, draw_points, enlarge_layer, write_print_map
 from pipeline.report.quality_checks import SERIOUS, WARNING_OF
@@ -46,6 +46,7 @@ _MOST_PAGES = 4
 # Rows of one table: more never fit, and fewer say nothing.
 _MOST_ROWS, _FEWEST_ROWS = 150, 3
 _NARROW_LEGEND = 2.0  # the widest range of an index
+_JUDGED_STAGES = ("fuse", "dense", "score")
 _HEADINGS = {"orthophoto": "Orthomosaic", "shaded surface": "Heights (DSM)"}
 _CAPTIONS = {
     "orthophoto": "The site from above, at reduced resolution.",
@@ -64,7 +65,7 @@ class PdfOptions:
     boundary: Sequence[Area] = ()  # the maps show only what lies inside; none for all
     outlines: Sequence[Area] = ()
     volumes: Sequence[Volume | SkippedOutline] = ()
-    acceptance: str = ""  # the result of `[accept]`
+    acceptance: str = ""  # the result of `[accept]`, for a verdict that lacks it
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +106,7 @@ class PrintedReport:
             *appendices,
         ]
         tables = hide_input_folders(tables, run.records)
+        printed = replace(self.overview, lines=(*self.overview.lines, ("Processed on", _date_processing(run))))
         with TemporaryDirectory() as scratch:
             folder = Path(scratch)
             (folder / "logo.png").write_bytes(options.letterhead.logo)
@@ -112,11 +114,11 @@ class PrintedReport:
                 write_print_map(run, layer, options.outlines, folder / f"map_{number}.jpg") | _legend(layer)
                 for number, layer in enumerate(self.layers)
             ]
-            overview, maps, tables = label_lengths((asdict(self.overview), maps, tables), has_unit=numbers["has_unit"])
+            overview, maps, tables = label_lengths((asdict(printed), maps, tables), has_unit=numbers["has_unit"])
             content = {
                 "title": numbers["title"], "team": options.letterhead.team, "has_logo": bool(options.letterhead.logo),
                 "overview": overview, "maps": maps, "appendices": len(appendices),
-                "keywords": maker_lines(numbers["judgement"]),
+                "keywords": [*acceptance_lines(numbers["judgement"]), *maker_lines(numbers["judgement"])],
                 "is_clipped": bool(options.boundary) and any(isinstance(one, SurfaceLayer) for one in self.layers),
             }  # fmt: skip
             pdf, pages = _typeset(content, tables, folder)
@@ -127,6 +129,12 @@ class PrintedReport:
 def write_pdf(run: RunData, options: PdfOptions, path: Path, *, verdict: Judgement | None) -> int:
     """Writes the PDF of a run with points, and returns its number of pages."""
     return PrintedReport.compose(run, options, verdict).write(path)
+
+
+def _date_processing(run: RunData) -> str:
+    """The day on which the last stage with a figure of the map has ended."""
+    times = [time for name in _JUDGED_STAGES if (time := run.records.get(name, {}).get("finished"))]
+    return f"{max(times)[:10]} (UTC)" if times else "Not recorded by the version that made the map"
 
 
 def _layers(run: RunData, boundary: Sequence[Area], work: Work | None) -> list[MapLayer]:
@@ -141,8 +149,8 @@ def _layers(run: RunData, boundary: Sequence[Area], work: Work | None) -> list[M
             "E-REPORT-02", "the outlines contain nothing of the map", found=", ".join(one.name for one in boundary[:5]),
             hint="draw them on the map of report/index.html, or leave out --area",
         )  # fmt: skip
-    overlaps = [enlarge_layer(one.paint()) for one in layers if one.name == "overlap"]
-    return [*pictures, *(clip_layer(one, boundary) if boundary else one for one in overlaps)]
+    coarse = [enlarge_layer(one.paint()) for one in layers if one.name in ("coverage", "overlap")]
+    return [*pictures, *(clip_layer(one, boundary) if boundary else one for one in coarse)]
 
 
 def _legend(layer: MapLayer) -> dict[str, Any]:
@@ -209,8 +217,7 @@ def _survey_tables(run: RunData) -> Iterator[ReportTable]:
         by_point = {name: one for name, one in control.by_point.items() if name in control_point_places(run)}
         control = control.model_copy(update={"by_point": by_point}) if by_point else None
         facts = facts.model_copy(update={"refine": facts.refine.model_copy(update={"control_points": control})})
-    if table := checkpoint_table(checked):
-        yield table
+    yield from list_checkpoint_tables(run, checked)
     yield from control_tables(facts)
     yield from group_tables(facts)
 

@@ -38,14 +38,18 @@ class MapGaps:
         if judgement is None or judgement.gaps is None:
             return judgement
         gaps = replace(judgement.gaps, without_height=self.surface.missing_share, without_pixel=self.orthophoto_share)
-        return replace(judgement, gaps=gaps if self.is_whole else replace(gaps, with_points=None))
+        return replace(
+            judgement, gaps=gaps if self.is_whole else replace(gaps, with_points=None, coverage=None, coverage_of=None)
+        )
 
     def list_issues(self) -> list[QualityIssue]:
         """A caution if much is missing."""
-        if not Gaps(0, 0, self.surface.missing_share, self.orthophoto_share).is_large:
-            return []
-        text = f"The map has holes. {self} The shaded surface is grey where it is filled, and pink where it is missing."
-        return [QualityIssue("holes", CAUTION, text)]
+        causes = []
+        if Gaps(0, 0, without_height=self.surface.missing_share).is_large:
+            causes.append(f"{self} The shaded surface is grey where it is filled, and pink where it is missing.")
+        if (share := self.orthophoto_share) and Gaps(0, 0, without_pixel=share).is_large:
+            causes.append(f"In the orthomosaic, {100.0 * share:.0f} % of the site has no pixel.")
+        return [QualityIssue("holes", CAUTION, " ".join(["The map has holes.", *causes]))] if causes else []
 
 
 def find_issues(run: RunData, numbers: Numbers) -> list[QualityIssue]:

@@ -16,7 +16,7 @@
   columns: (1fr, auto), gutter: 8mm,
   box(height: 1.3em, clip: true, inset: (top: 0.25em), report.title),
   box(inset: (top: 0.25em))[
-    #if overview.verdict != none [Verdict: #overview.verdict ·] Page #counter(page).display("1 of 1", both: true)
+    #if overview.answer != "" [#overview.answer ·] #if overview.verdict != none [Verdict: #overview.verdict ·] Page #counter(page).display("1 of 1", both: true)
   ],
 )))
 #show heading: set text(size: 12pt, fill: accent)
@@ -107,8 +107,9 @@
 
 #let numbers(one) = {
   set text(size: 8.5pt)
+  let first = if one.head.len() <= 4 { 2fr } else if one.texts.len() > 0 { 62mm } else if one.wide.len() > 0 { 24mm } else { 36mm }
   table(
-    columns: (if one.head.len() > 4 { if one.texts.len() > 0 { 62mm } else { 36mm } } else { 2fr }, ..(1fr,) * (one.head.len() - 1)),
+    columns: (first, ..range(1, one.head.len()).map(x => if x in one.wide { 1.65fr } else { 1fr })),
     inset: (x: 3pt, y: 3.2pt), stroke: (_, y) => (bottom: 0.5pt + if y == 0 { soft } else { rule }),
     align: (x, y) => (if x == 0 or x in one.texts { left } else { right }) + (if y == 0 { bottom } else { top }),
     table.header(..one.head.map(small)), ..one.rows.flatten(),
@@ -127,8 +128,9 @@
     if report.has_logo { align(right, image("logo.png", width: 42mm, height: 15mm, fit: "contain", alt: "Logo")) },
   ),
   if overview.verdict != none {
-    let colour = verdict-colours.at(overview.verdict)
+    let colour = verdict-colours.at(if overview.accepted == false { "unusable" } else { overview.verdict })
     block(width: 100%, inset: (x: 4mm, y: 3mm), fill: colour.lighten(90%), stroke: (left: 3pt + colour))[
+      #if overview.answer != "" [#text(11pt, colour, weight: "bold")[#overview.answer:] #overview.evidence. #parbreak()]
       #text(11pt, colour, weight: "bold")[Verdict: #overview.verdict.] #overview.meaning #overview.doubts.join(" ")
     ]
   },
@@ -157,4 +159,9 @@
   })
 }
 #for one in report.tables.slice(body) { titled(one) }
+#block(breakable: false, above: 7mm, {
+  heading[Signature]
+  let field(name) = stack(spacing: 1.5mm, v(9mm), line(length: 100%, stroke: 0.5pt + ink), small(name))
+  grid(columns: (1fr, 1fr, 1fr), gutter: 6mm, field[Name and licence number], field[Place and date], field[Signature])
+})
 #context [#metadata(counter(page).final().first()) <pages>]

@@ -15,6 +15,7 @@ import numpy as np
 import pyarrow as pa
 import shapely
 
+from pipeline.engine._accept_limits import AcceptConfig, add_acceptance
 from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.facts import PlacedBy, RunFacts
 from pipeline.engine.run_folder import DENSE_POINTS, RunFolder
@@ -46,6 +47,7 @@ class RunData:
     orthophoto: Path | None = None  # likewise; without it, the map draws a preview
     area: shapely.Geometry | None = None  # in the CRS of the points; nothing beyond it may be shown
     overlays: Sequence[Overlay] = ()
+    accept: AcceptConfig | None = None
 
     @cached_property
     def recorded(self) -> RunFacts:
@@ -55,7 +57,7 @@ class RunData:
     @cached_property
     def judgement(self) -> Judgement | None:
         """The verdict on the map; None without points."""
-        return judge_run(self.recorded)
+        return add_acceptance(judge_run(self.recorded), self.accept, self.recorded)
 
     @cached_property
     def frames(self) -> pa.Table:
@@ -305,15 +307,16 @@ def left_out_photos(run: RunData) -> pa.Table:
 def control_point_places(run: RunData) -> dict[str, Floats]:
     """The place of each control point by its name, (3,) in the frame of the maps."""
     of_score = ((run.metrics or {}).get("control_points") or {}).get("by_point", {})
+    checked = run.recorded.score.checkpoint_places_m
     of_refine = fit.by_point if (fit := run.recorded.refine.control_points) else {}
-    control = {name: point["position_m"] for name, point in of_score.items()}
+    control = {name: point["position_m"] for name, point in of_score.items() if name not in checked}
     control |= {name: point.position_m for name, point in of_refine.items() if point.position_m}
     return _place_on_maps(run, control)
 
 
 def checkpoint_places(run: RunData) -> dict[str, Floats]:
-    """The same for the checkpoints of `refine`."""
-    return _place_on_maps(run, run.recorded.refine.checkpoint_places_m)
+    """The same for the checkpoints, as surveyed."""
+    return _place_on_maps(run, run.recorded.refine.checkpoint_places_m | run.recorded.score.checkpoint_places_m)
 
 
 def _place_on_maps(run: RunData, in_enu: Mapping[str, Sequence[float]]) -> dict[str, Floats]:

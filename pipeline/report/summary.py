@@ -51,7 +51,7 @@ _MOST_TILES = 8  # metrics.json names all
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """What the customer reads first, in the page and in the PDF. It names no setting and no command."""
+    """What the customer reads first, in the page and in the PDF. It names no command."""
 
     verdict: Verdict | None  # None without points
     meaning: str
@@ -60,6 +60,9 @@ class Overview:
     gaps: str = ""  # what the map lacks
     table: tuple[Row, ...] = ()  # of accuracy, with its head
     legend: tuple[Line, ...] = LEGEND  # of that table
+    accepted: bool | None = None  # None without `[accept]`
+    answer: str = ""  # the same in words
+    evidence: str = ""  # the limits that decide it, with their figures
 
 
 def build_overview(numbers: Numbers, area_m2: float | None = None) -> Overview:
@@ -78,7 +81,10 @@ def summarize_verdict(judgement: Judgement | None, lines: tuple[Line, ...]) -> O
         FINDINGS[Doubt(reason.doubt)].meaning if reason.doubt in FINDINGS else reason.sentence
         for reason in judgement.reasons
     )
-    return Overview(judgement.verdict, judgement.meaning, tuple(doubts), lines, str(judgement.gaps or ""))
+    overview = Overview(judgement.verdict, judgement.meaning, tuple(doubts), lines, str(judgement.gaps or ""))
+    if (acceptance := judgement.acceptance) is None:
+        return overview
+    return replace(overview, accepted=acceptance.is_accepted, answer=acceptance.answer, evidence=acceptance.reason)
 
 
 def _overview_lines(numbers: Numbers, area_m2: float) -> Iterator[Line]:
@@ -285,7 +291,8 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
         "accuracy": [(one.label, one.text) for one in notes if not one.is_detail],
         "details": [(one.label, one.text) for one in notes if one.is_detail],
     }  # fmt: skip
-    numbers = {**found, "answer": describe_accuracy(run.records), "distrust": find_issues(run, found)}
+    answer = describe_accuracy(run.records, run.judgement.acceptance if run.judgement else None)
+    numbers = {**found, "answer": answer, "distrust": find_issues(run, found)}
     return hide_input_folders(numbers, run.records)
 
 

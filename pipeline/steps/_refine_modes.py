@@ -85,8 +85,8 @@ class LoggedMode:
             raise ValueError(f"only the mode {FLIGHT!r} uses a survey or further observations")
         log = self.inputs.log
         flight = logged_flight(log, covisible_pairs(log))
-        errors = with_logged_datum(log, joined.sample(PLACES, self.work.map_each), flight.errors)
-        return FlightOrientation(replace(flight, errors=errors))
+        errors, parts = with_logged_datum(log, joined.sample(PLACES, self.work.map_each), flight.errors)
+        return FlightOrientation(replace(flight, errors=errors, separate_parts=parts))
 
     def plan_pairs(self, flight: RefinedFlight, shards: Sequence[MatchShard]) -> Iterator[PairRefiner]:
         """What gives the pairs of each shard their relative poses."""

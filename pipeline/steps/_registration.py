@@ -16,7 +16,7 @@ from pipeline.evaluation.checkpoints import ReferenceShift, shift_reference
 from pipeline.evaluation.cloud_comparison import CloudScoring, FusedPointIndex
 from pipeline.evaluation.height_gap import explain_gap, hides_errors
 from pipeline.evaluation.lidar_store import LidarSurvey
-from pipeline.evaluation.map_errors import check_map_sigmas, leave_unregistered, measure_map_errors
+from pipeline.evaluation.map_errors import check_map_sigmas, leave_unregistered, measure_map_errors, measure_reach
 from pipeline.evaluation.reference import DepthImages, FrameView, LidarReference
 from pipeline.evaluation.scoring import MapShift
 from pipeline.geodesy.crs import CrsTransform, MetricTransform, output_transform
@@ -91,6 +91,7 @@ def register_points(
     range_m = np.linalg.norm(sights, axis=1)
     is_used = range_m <= reference.max_range_m
     unfit = RegisteredMap(leave_unregistered(NO_FIT), cloud.p_in_enu_m[is_used], above_m=rough)
+    in_range_share = min(step * int(is_used.sum()) / n_points, 1.0)
     if held_out_block_m:
         is_used &= is_held_out(cloud.p_in_enu_m, held_out_block_m)
     if rough is None or is_used.sum() < FEWEST_POINTS:
@@ -105,6 +106,8 @@ def register_points(
     if (fit := register_map(surface, cloud.p_in_enu_m[is_used], own[is_used])) is None:
         return unfit
     is_covered = is_used & surface.covers(cloud.p_in_enu_m - fit.shift_m)
+    places = cloud.p_in_enu_m[:, :2]
+    mapped = places[is_used]
     # A small part does not show the shift in the middle of the whole map, so it gets its own.
     is_part = is_covered.sum() < LEAST_SCORED * is_used.sum()
     if is_part and (of_part := register_part(fit, surface, cloud.p_in_enu_m[is_covered], own[is_covered])):
@@ -116,6 +119,7 @@ def register_points(
     used = cloud.select(is_used)
     errors = measure_map_errors(fit, distance_m, grid_from_enu)
     errors |= check_map_sigmas(fit, require(used.sigma_shape_m), require(used.sigma_local_m), sights[is_used], sigma_m)
+    errors |= measure_reach(fit, places[is_covered], mapped, in_range_share)
     errors |= MapRegistration(measured_share=min(step * len(fit.measured_rows) / n_points, 1.0))
     return RegisteredMap(errors, unfit.points, fit, surface.spacing_m, above)
 

@@ -64,6 +64,7 @@ def refine_poses(inputs: RefineInputs, options: RefineOptions, outputs: RefineOu
     flight = replace(oriented.flight, frames=dict(mode.place_frames(oriented.flight, pairs)))
 
     facts = measure_refinement(residuals, flight if mode.adjusts_flight else None)
+    facts |= RefineFacts(separate_parts=flight.separate_parts)
     return RefinedPoses(flight, oriented.fit, facts | oriented.facts | oriented.fit.facts)
 
 

@@ -201,7 +201,9 @@ def _summarise(
     )
     if (checked := inputs.unshifted_checkpoints) and checked["n"]:
         errors = CheckpointErrors.of({key: checked[key] for key in CheckpointErrors.model_fields})
-        facts |= ScoreFacts(checkpoints=errors)
+        by_point = inputs.at_control["control_points"]["by_point"]
+        places_m = {point.name: by_point[point.name]["position_m"] for point in errors.points}
+        facts |= ScoreFacts(checkpoints=errors, checkpoint_places_m=places_m)
     return MapScore(
         metrics=metrics, facts=facts | alignment.facts | along_rays, job=job, share_behind=share_behind(frames)
     )

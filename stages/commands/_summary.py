@@ -23,11 +23,11 @@ from stages.runs.workflow import stored_sections
 
 
 def summarize_run(folder: RunFolder, footer: Sequence[str] = (), acceptance: Acceptance | None = None) -> str:
-    """The verdict, the table of accuracy and the coverage."""
-    if acceptance:
-        footer = [f"The map {'meets' if acceptance.is_accepted else 'fails'} [accept].", *footer]
-    is_brief = not VERBOSE.is_set()
-    return "\n".join(describe_accuracy_in_lines(folder.manifest["stages"], is_brief=is_brief, footer=footer))
+    """The result of `[accept]`, the verdict, the table of accuracy and the coverage."""
+    lines = describe_accuracy_in_lines(
+        folder.manifest["stages"], is_brief=not VERBOSE.is_set(), footer=footer, acceptance=acceptance
+    )
+    return "\n".join(lines)
 
 
 def log_reasons(folder: RunFolder) -> None:

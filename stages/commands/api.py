@@ -325,7 +325,7 @@ def _quietly() -> Iterator[None]:
 
 
 def _warn_of_verdict(judgement: Judgement | None) -> None:
-    if judgement and judgement.verdict is not Verdict.GOOD:
+    if judgement and judgement.needs_warning:
         warnings.warn(judgement.describe(), VerdictWarning, stacklevel=3)
 
 

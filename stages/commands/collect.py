@@ -28,7 +28,7 @@ from pipeline.engine.output_folder import OutputFolder
 from pipeline.engine.progress import pluralize, say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
-from pipeline.engine.verdict import Verdict, verdict_fields
+from pipeline.engine.verdict import verdict_fields
 from pipeline.exports.flight_dataset import FlightDataset
 from pipeline.geodesy.crs import crs_height_datum, parse_crs
 from pipeline.geodesy.crs_texts import crs_label
@@ -143,7 +143,7 @@ def _explain_refusals(refused: dict[str, EpiTransferError]) -> EpiTransferError:
 
 def _collect_flight(dataset: FlightDataset, flight: _RunPoints, crs: str | None) -> str:
     folder, verdict = flight.folder, flight.folder.judgement
-    if verdict and verdict.verdict is not Verdict.GOOD:
+    if verdict and verdict.needs_warning:
         say(f"warning: {flight.flight_id}: {verdict.describe()}")
     errors = assess(folder.facts)
     key = digest_json([digest_results(folder), verdict_fields(verdict), errors.to_json()])

@@ -15,7 +15,7 @@ from pipeline.engine.lengths import check_unit
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder, write_json
-from pipeline.engine.verdict import Judgement, join_judgements, verdict_fields, warn_of_verdict
+from pipeline.engine.verdict import Judgement, join_judgements, result_fields, warn_of_verdict
 from pipeline.engine.versions import source_digest
 from stages.commands.json_output import format_json
 from stages.runs.results import check_same_results, digest_results, has_dense_points, open_points
@@ -98,7 +98,7 @@ def write_comparison(
     judgement = judge_agreement(changes, stated_errors(*(run.facts for run in runs)), judge_comparison(before, after))
     notes = describe_limits(changes, is_dense=dense)
     found = {
-        **verdict_fields(judgement),
+        **result_fields(judgement),
         "summary": summary,
         "before": str(before.absolute()),
         "after": str(after.absolute()),

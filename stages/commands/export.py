@@ -15,11 +15,10 @@ from pipeline.engine.errors import UsageError, run_checks
 from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import Product
 from pipeline.engine.machine import choose_jobs
-from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.storage import refuse_url
 from pipeline.engine.temporary_folders import temporary_folder
-from pipeline.engine.verdict import verdict_fields, warn_of_verdict
+from pipeline.engine.verdict import result_fields, warn_of_verdict
 from pipeline.exports.formats import CRS_FILE, FormatKind, describe_formats, find_format
 from pipeline.exports.uploads import Uploads
 from stages.commands.export_requests import Export, ExportRequest, check_request
@@ -93,7 +92,7 @@ def command(
         index=index, classes=classes, with_photos=with_photos,
     )  # fmt: skip
     remark = warn_of_verdict(done.verdict)
-    fields = asdict(done) | verdict_fields(done.verdict)
+    fields = asdict(done) | result_fields(done.verdict)
     typer.echo(format_json(fields) if as_json else f"{done.path}: {done.summary}{remark}")
 
 
@@ -119,7 +118,7 @@ def export_product(
 ) -> Export:
     """Writes one file to a path or into object storage, with the options of the command."""
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
-    from stages.runs._delivery import find_acceptance, refuse_unfit  # noqa: PLC0415
+    from stages.runs._delivery import refuse_unfit  # noqa: PLC0415
 
     def write(path: Path) -> Export:
         request = check_request(
@@ -129,8 +128,6 @@ def export_product(
         request.check_unit(RunFolder(run).facts.ingest)
         if strict:
             refuse_unfit(RunFolder(run))
-        elif (acceptance := find_acceptance(RunFolder(run))) and not acceptance.is_accepted:
-            say(f"warning: {acceptance}")
         asks_for_unused = request.product is Product.DENSE and "dense" in RunFolder(run).unused_stages
         with open_exporter(run, jobs, scheduler, shows_unused=asks_for_unused) as exporter:
             return exporter.write(request, overwrite=overwrite)

@@ -27,7 +27,6 @@ from pipeline.report.overlays import load_overlays
 from pipeline.report.run_data import RunData
 from stages.commands.export_job import ExportJob
 from stages.commands.run_volumes import measure_run, warn_of_outlines
-from stages.runs._delivery import find_acceptance
 from stages.runs.registry import STAGES
 from stages.runs.results import check_same_results, check_unchanged
 from stages.runs.settings import ReportConfig
@@ -85,7 +84,8 @@ def load_shown_run(job: ExportJob) -> tuple[RunData, PdfOptions]:
         with suppress(EmptyResultError, InputError):
             records["orthophoto"] = job.open_run(Product.ORTHOPHOTO).manifest["stages"]["orthophoto"]
             orthophoto = job.find_folder(Product.ORTHOPHOTO) / ORTHOPHOTO_FILE
-    return replace(run, records=records, surface=job.open_surface(), orthophoto=orthophoto), options
+    paths = {**run.paths, PRODUCTS["surface"]: job.find_folder(Product.SURFACE)}
+    return replace(run, paths=paths, records=records, surface=job.open_surface(), orthophoto=orthophoto), options
 
 
 def load_report(folder: RunFolder, points: PointDataset, area: Path | None) -> tuple[RunData, PdfOptions]:
@@ -105,7 +105,7 @@ def load_report(folder: RunFolder, points: PointDataset, area: Path | None) -> t
     elif config.volumes and outlines and (named := config.outlines or area):
         volumes = _measure(folder.root, Path(named), points, outlines if config.outlines and boundary else None)
     run = replace(_open_run(folder, points), area=inside, overlays=load_overlays(config.overlays, points, inside))
-    return run, PdfOptions(config.title, letterhead, boundary, outlines, volumes, str(find_acceptance(folder) or ""))
+    return run, PdfOptions(config.title, letterhead, boundary, outlines, volumes)
 
 
 def _keep_inside(outlines: list[Area], area: shapely.Geometry | None) -> list[Area]:
@@ -134,7 +134,7 @@ def _open_run(folder: RunFolder, points: PointDataset) -> RunData:
     paths = {name: folder.output_path(name) for name in names}
     # A missing table is for its reader to report.
     paths = {name: path for name, path in paths.items() if path.suffix or path.exists()}
-    return RunData(paths, records, temperature_settings(stored_configuration(folder)))
+    return RunData(paths, records, temperature_settings(stored_configuration(folder)), accept=folder.accept)
 
 
 def _place(file: Path, points: PointDataset) -> list[Area]:

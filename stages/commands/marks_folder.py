@@ -16,7 +16,7 @@ from pipeline.engine.findings import find_loose_placement
 from pipeline.engine.progress import ProgressReporter, pluralize, say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
-from pipeline.engine.verdict import verdict_fields
+from pipeline.engine.verdict import result_fields
 from pipeline.engine.work import Work
 from pipeline.exports.files import is_vacant, new_folder
 from pipeline.flight import Flight, numpy_column, numpy_columns
@@ -71,7 +71,7 @@ def mark_run(run: Path, points: str, out: Path, *, crs: str | None = None, jobs:
             # The search may take long.
             _check_vacant(out)
     _tell(marked, found, run, out)
-    return verdict_fields(judgement) | found
+    return result_fields(judgement) | found
 
 
 def _check_vacant(out: Path) -> None:

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine._acceptance import Acceptance, acceptance_fields, refuse_unaccepted
+from pipeline.engine._acceptance import Acceptance, refuse_unaccepted
 from pipeline.engine.assessment import assess
 from pipeline.engine.config import (
     Configuration,
@@ -27,7 +27,7 @@ from pipeline.engine.machine import choose_jobs
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.terminal import VERBOSE, is_brief, show
-from pipeline.engine.verdict import Judgement, gap_fields, refuse_unusable, verdict_fields
+from pipeline.engine.verdict import Judgement, gap_fields, refuse_unusable, result_fields
 from pipeline.report.accuracy_statement import describe_accuracy
 from stages.commands._summary import log_reasons, suggest_next, summarize_run
 from stages.commands.export import add_exports, check_export_crs, check_exports
@@ -111,14 +111,13 @@ def run(
     )  # fmt: skip
     judgement = judge_finished_run(folder, records)
     acceptance = accept_finished_run(folder, records)
-    answer = describe_accuracy(folder.manifest["stages"]) if judgement else ""
+    answer = describe_accuracy(folder.manifest["stages"], acceptance) if judgement else ""
     if as_json:
         typer.echo(
             format_json(
                 {
                     "run": str(folder.root),
-                    **verdict_fields(judgement),
-                    **acceptance_fields(acceptance),
+                    **result_fields(judgement),
                     "accuracy": answer,
                     "assessment": assess(folder.facts).to_json() if judgement else None,
                     "gaps": gap_fields(judgement),
@@ -145,7 +144,8 @@ def run(
 def judge_finished_run(folder: RunFolder, records: Mapping[str, Any]) -> Judgement | None:
     """The verdict after the stages with these records; None if they stop before `fuse`, whose points are then older."""
     order = list(STAGES)
-    return folder.judgement if records.keys() & order[order.index("fuse") :] else None
+    judgement = folder.judgement if records.keys() & order[order.index("fuse") :] else None
+    return judgement and replace(judgement, acceptance=accept_finished_run(folder, records))
 
 
 def accept_finished_run(folder: RunFolder, records: Mapping[str, Any]) -> Acceptance | None:
@@ -374,7 +374,7 @@ def _run_stage(
         show(records[name]["summary"])
     if folder.judgement and (folder.judgement, assess(folder.facts)) != before:
         log_reasons(folder)
-        show(summarize_run(folder), sys.stderr)
+        show(summarize_run(folder, acceptance=find_acceptance(folder)), sys.stderr)
 
 
 def _stage_result(folder: RunFolder, name: str, record: Mapping[str, Any]) -> dict[str, Any]:

@@ -15,7 +15,7 @@ from pipeline.engine.config import Configuration
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.terminal import is_brief, show
-from pipeline.engine.verdict import gap_fields, verdict_fields
+from pipeline.engine.verdict import gap_fields, result_fields
 from pipeline.engine.versions import installed_versions, list_used_libraries
 from pipeline.report.accuracy_statement import describe_accuracy
 from stages.commands._summary import suggest_next, summarize_run
@@ -96,14 +96,14 @@ def _print_status(folder: RunFolder, configuration: Configuration, rows: dict[st
     here = installed_versions()
     used = list_used_libraries(folder.manifest)
     others = {name: [version, here[name]] for name, version in used.items() if here.get(name, version) != version}
-    answer, warnings = describe_accuracy(records), describe_earlier_points(records)
+    acceptance = find_acceptance(folder, configuration)
+    answer, warnings = describe_accuracy(records, acceptance), describe_earlier_points(records)
     advice = RerunAdvice.of(folder)
     missing = _list_missing_sources(configuration)
-    acceptance = find_acceptance(folder, configuration)
     note_unused(folder)
     if as_json:
         written = {"format": folder.manifest.get("schema"), "versions": folder.manifest.get("versions", {})}
-        judged = {**verdict_fields(folder.judgement), "accuracy": answer, "gaps": gap_fields(folder.judgement)}
+        judged = {**result_fields(folder.judgement), "accuracy": answer, "gaps": gap_fields(folder.judgement)}
         judged["assessment"] = assess(folder.facts).to_json() if folder.judgement else None
         judged |= acceptance_fields(acceptance)
         found = {"warnings": warnings, "run_again": advice.to_json(), "missing_sources": missing, "stages": rows}

@@ -12,7 +12,7 @@ import typer
 from pipeline.engine.export_settings import Product, parse_base
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.verdict import verdict_fields, warn_of_verdict
+from pipeline.engine.verdict import result_fields, warn_of_verdict
 from stages.commands.export_requests import check_request
 from stages.commands.json_output import format_json
 from stages.commands.run_volumes import RunVolumes, measure_run, warn_of_outlines
@@ -61,7 +61,7 @@ def _print_volumes(run: Path, found: RunVolumes, *, as_json: bool) -> None:
     remark = warn_of_verdict(judgement)
     if as_json:
         fields = asdict(found, dict_factory=lambda items: {key: one for key, one in items if not key.endswith("_wkt")})
-        typer.echo(format_json({"run": str(run), **verdict_fields(judgement), **fields}))
+        typer.echo(format_json({"run": str(run), **result_fields(judgement), **fields}))
         return
     for one in found.areas:
         net = f"{_with_sigma(one.volume_m3, one.sigma_m3)} m3 on {one.area_m2:.0f} m2 ({one.n_points} points)"

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from pipeline.engine._acceptance import Acceptance, AcceptConfig, check_acceptance, refuse_unaccepted
+from pipeline.engine._accept_limits import check_acceptance
+from pipeline.engine._acceptance import Acceptance, refuse_unaccepted
 from pipeline.engine.config import Configuration
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import is_unusable, refuse_unusable
@@ -14,10 +15,8 @@ from stages.runs.workflow import find_failures
 
 def find_acceptance(folder: RunFolder, configuration: Configuration | None = None) -> Acceptance | None:
     """The map against `[accept]` of a workflow, by default the stored one; None without that section."""
-    limits = (configuration.overrides if configuration else folder.workflow).get("accept")
-    if limits is None:
-        return None
-    return check_acceptance(AcceptConfig.model_validate(limits), folder.facts, folder.judgement)
+    limits = configuration.sections.get("accept") if configuration else folder.accept
+    return None if limits is None else check_acceptance(limits, folder.facts, folder.judgement)
 
 
 def explain_refusal(

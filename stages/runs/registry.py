@@ -8,7 +8,7 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from pipeline.engine._acceptance import AcceptConfig
+from pipeline.engine._accept_limits import AcceptConfig
 from pipeline.engine.config import Configuration, resolve_configuration
 from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import ExportConfig, Product, ProductOptions, TemperatureConfig
@@ -41,6 +41,7 @@ _OF_PHOTOS = (*_BESIDE_POINTS, "pairs", "depths", "pose_covariances")
 # They lead from the local frame to the CRS of the points, and to the photos.
 _MAP_FACTS = ("ingest", "refine", "fuse", "dense")
 _TEMPERATURE_SETTINGS = tuple(f"temperature.{name}" for name in TemperatureConfig.model_fields)
+_ACCEPT_SETTINGS = tuple(f"accept.{name}" for name in AcceptConfig.model_fields)
 # What the stage `orthophoto` also reads for a mosaic of measured values.
 _SETTINGS_OF_VALUES = {
     Product.BANDS: ("ingest.panel_reflectance",),
@@ -90,7 +91,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        34,
+        35,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -113,7 +114,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        30,
+        31,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features", "further_depths"),
@@ -139,13 +140,13 @@ _STAGES = (
     ),
     Stage(
         "surface",
-        6,
+        7,
         settings.SurfaceConfig,
         ("points", *_BESIDE_POINTS),
         (PRODUCTS["surface"],),
         partial(_call, "surface", "run"),
-        reads_facts=_MAP_FACTS,
-        may_read_settings=("ingest.geoid",),
+        reads_facts=(*_MAP_FACTS, "depth"),
+        may_read_settings=("ingest.geoid", "accept.tests_coverage", "export.area"),
         optional_inputs=_BESIDE_POINTS,
     ),
     Stage(
@@ -194,7 +195,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        23,
+        24,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
@@ -220,13 +221,13 @@ _STAGES = (
     ),
     Stage(
         "report",
-        28,
+        29,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", PRODUCTS["surface"], "scores", "sensitivity"),
         ("report",),
         partial(_call, "report", "run"),
-        reads_settings=_TEMPERATURE_SETTINGS,
+        reads_settings=(*_TEMPERATURE_SETTINGS, *_ACCEPT_SETTINGS),
         reads_records=(
             "ingest", "pair", "match", "refine", "depth", "fuse", "dense", "surface", "score", "sensitivity",
         ),

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import numpy as np
+import pyarrow as pa
 import shapely
 from pyproj import CRS
 
@@ -26,6 +27,7 @@ from pipeline.images.image_files import image_files
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import ReprojectedPoints, points_transform
 from pipeline.points.selection import NearPoints, select_area, select_quality
+from pipeline.rasters._flown_ground import pose_all_photos
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.coverage import SiteOutline
 from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
@@ -103,6 +105,15 @@ def load_posed_photos(folder: RunFolder) -> Flight | None:
     if not all(folder.output_path(name).exists() for name in _POSES):
         return None
     return _load_flight(folder, *_POSES)
+
+
+def load_all_photos(folder: RunFolder) -> tuple[Flight, int]:
+    """The given photos that have a position, mapped or not; and the number of all given ones."""
+    frames = read_table(folder.output_path("frames"), "frames")
+    # Unusable photos have masks too.
+    as_usable = frames.drop_columns("usable").append_column("usable", pa.repeat(value=True, size=len(frames)))
+    images = image_files(as_usable, folder.facts.ingest.photo_root or "", folder.output_path("images"), folder.cache)
+    return replace(pose_all_photos(_load_flight(folder, *_POSES), frames), images=images), len(frames)
 
 
 def load_mapped_photos(folder: RunFolder, *more: str) -> Flight:

@@ -6,7 +6,7 @@ import pytest
 from pipeline.engine.facts import FuseFacts, RunFacts
 from pipeline.engine.flight_label import FlightLabel
 from pipeline.engine.remarks import find_loose_piece
-from pipeline.fusion._error_parts import summarize_errors
+from pipeline.fusion._error_parts import sample_points, summarize_errors
 from pipeline.points.geoparquet import PointDataset
 from tests.support.files.point_files import synthetic_columns, write_points
 from tests.support.truth.error_parts import list_moves, measure_parts
@@ -35,7 +35,7 @@ def test_loose_ground_is_named_but_noisy_ground_is_not(tmp_path, local_m, is_loo
     write_points(tmp_path / "points", columns)
     points = PointDataset(tmp_path / "points")
     points.label = FlightLabel("", "", {}, (), {"centre": points.middle, "covariance": np.diag([4.0] * 3 + [0.0] * 4)})
-    found = summarize_errors(points)
+    found = summarize_errors(points, sample_points(points))
     assert (found.shared_m, found.shape_m) == pytest.approx((2.0, np.median(columns["sigma_shape_m"])))
     told = find_loose_piece(RunFacts(fuse=FuseFacts(accuracy=found))) or ""
     assert ("the ground of DJI_0007 may be 0.70 m off" in told) == is_loose

@@ -4,7 +4,7 @@ The keys of later stages are digests of these facts. Runs of earlier versions la
 """
 
 from pipeline.engine.facts._depth import DepthFacts
-from pipeline.engine.facts._fuse import FuseFacts, LoosePiece, MapAccuracy, PointFacts
+from pipeline.engine.facts._fuse import FuseFacts, LoosePiece, MapAccuracy, MapPart, PointFacts
 from pipeline.engine.facts._ingest import (
     Cause,
     Contradiction,
@@ -27,6 +27,7 @@ from pipeline.engine.facts._pair import Distances, PairFacts
 from pipeline.engine.facts._products import (
     ClassesFacts,
     DenseFacts,
+    FlownCoverage,
     MeshFacts,
     OrthophotoFacts,
     SurfaceFacts,
@@ -47,6 +48,7 @@ from pipeline.engine.facts._refine import (
     PointResiduals,
     ReferenceFit,
     RefineFacts,
+    SeparateParts,
     SharedError,
     SimilarityErrors,
     SiteGrid,
@@ -92,6 +94,7 @@ __all__ = [
     "Estimate",
     "Facts",
     "FlightShift",
+    "FlownCoverage",
     "FuseFacts",
     "HeightErrors",
     "IngestFacts",
@@ -100,6 +103,7 @@ __all__ = [
     "LengthResidual",
     "LoosePiece",
     "MapAccuracy",
+    "MapPart",
     "MapRegistration",
     "MatchFacts",
     "MeasuredScene",
@@ -127,6 +131,7 @@ __all__ = [
     "RunFacts",
     "ScoreFacts",
     "SensitivityFacts",
+    "SeparateParts",
     "SharedError",
     "SimilarityErrors",
     "SiteGrid",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from pipeline.engine.facts._ingest import Conversion, RecordedDatum
 from pipeline.engine.facts._records import Facts, StageFacts
 
@@ -24,8 +26,17 @@ class LoosePiece(Facts):
     sigma_m: float  # their median `sigma_shape_m`
 
 
+class MapPart(Facts):
+    """Points that no photo joins to the others. Most maps have only one part."""
+
+    photo: str  # one that shows it
+    share: float  # of the points
+    distance_m: float  # from its middle to that of the largest part
+    places: str = ""  # an even sample of its points, east and north, as WKT; empty for a small part
+
+
 class MapAccuracy(Facts):
-    """The predicted errors of a map; see `summarize_errors`."""
+    """The predicted errors of a map; of one in parts, those of its worst large part. See `summarize_errors`."""
 
     local_m: float | None = None
     shape_m: float | None = None
@@ -56,3 +67,4 @@ class FuseFacts(PointFacts):
     tile_m: int | None = None
     dense_tile_m: int | None = None
     accuracy: MapAccuracy | None = None
+    parts: Sequence[MapPart] = ()  # the largest first

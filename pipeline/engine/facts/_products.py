@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from pydantic import Field
 
 from pipeline.engine.facts._fuse import PointFacts
-from pipeline.engine.facts._records import StageFacts
+from pipeline.engine.facts._records import Facts, StageFacts
 
 
 class DenseFacts(PointFacts):
@@ -25,6 +25,19 @@ class DenseFacts(PointFacts):
     sky_shares: Mapping[str, float] = Field(default_factory=dict)  # of the pixels of the frames that have sky
 
 
+class FlownCoverage(Facts):
+    """How much of the ground that was meant to be mapped has measured points."""
+
+    share: float
+    is_of_area: bool = False  # of `export.area`; otherwise of the ground that two of the given photos see
+    unplaced_share: float = 0.0  # of the photos: those without any pose, whose ground is not counted
+
+    @property
+    def ground(self) -> str:
+        """What the share is of."""
+        return "the area" if self.is_of_area else "the flown ground"
+
+
 class SurfaceFacts(StageFacts):
     """The surface. The counts are those of a `Coverage`."""
 
@@ -38,6 +51,7 @@ class SurfaceFacts(StageFacts):
     missing_share: float | None = None  # of the site; None if the photos look down on no ground
     covered_share: float | None = None  # of the cells with a height: those on or between neighbouring points
     outside_share: float = 0.0  # of the points: those beyond the outline, where the surface has no height
+    flown: FlownCoverage | None = None
 
 
 class TerrainFacts(StageFacts):

@@ -51,6 +51,7 @@ class SurveyError(Facts):
     name: str = ""
     error_m: list[float]
     sigma_m: list[float]
+    survey_sigma_m: list[float] | None = None  # as stated; only of checkpoints
 
 
 class PointResiduals(Facts):
@@ -155,6 +156,14 @@ class CheckpointErrors(Facts):
     points: Sequence[SurveyError] = ()
 
 
+class SeparateParts(Facts):
+    """The parts of a flight that no photo joins. Each has its own scale and tilt."""
+
+    further_frames: Sequence[Sequence[str]]  # of each part but the largest
+    scale: float  # the largest sigma of any large part, as a share
+    tilt_rad: float  # likewise, about one axis
+
+
 class FlightShift(Facts):
     """By how much the logged positions of a flight miss those of the first flight of its map."""
 
@@ -214,6 +223,7 @@ class RefineFacts(StageFacts):
     log_noise: dict[str, float] | None = None
     self_check: CheckedSigmas = Field(default_factory=CheckedSigmas)
     parts: int = 1
+    separate_parts: SeparateParts | None = None  # in every mode
     joints: Sequence[Sequence[str]] = ()  # pairs of frames that the adjustment joins by matches of the orientation
     settled: bool = True
     frames_refined: int = 0

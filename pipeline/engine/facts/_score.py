@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from pydantic import Field
+
 from pipeline.engine.facts._ingest import UnusedInputs
 from pipeline.engine.facts._records import Facts, Json, StageFacts
 from pipeline.engine.facts._refine import CheckpointErrors
@@ -79,6 +81,9 @@ class MapRegistration(Facts):
     dome_m: Estimate | None = None  # the middle of these above their rim; negative for a bowl
     shape_check: ErrorCheck | None = None
     local_check: ErrorCheck | None = None
+    span: float | None = None  # the share of the map between the points that the reference covers; see `measure_span`
+    ground_span: float | None = None  # the same for those on ground and roofs
+    within_bound_m: float | None = None  # see `bound_within_error`
     problem: str | None = None  # why the map is not registered
 
     @property
@@ -120,6 +125,7 @@ class ScoreFacts(StageFacts):
     measured_depths_share: float | None = None  # of the matches: those on smooth surfaces, which give these three
     registration: MapRegistration | None = None
     checkpoints: CheckpointErrors | None = None  # of the points as delivered
+    checkpoint_places_m: dict[str, list[float]] = Field(default_factory=dict)  # as surveyed, ENU
     reference_sigma_m: Sequence[float] = (0.0, 0.0)  # of the place of the tiles: horizontal and vertical
     scored_share: float | None = None  # of the points
     no_reference_share: float | None = None  # likewise

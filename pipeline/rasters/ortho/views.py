@@ -241,11 +241,16 @@ def trim_rim(site: CoarseSite) -> CoarseSite:
         (rows, columns), (east, north, up) = site.grid.slices(view.window), view.photo.centre
         angle = np.arctan2(up - site.height[rows, columns], np.hypot(x[columns] - east, y[rows, None] - north))
         steepest[rows, columns] = np.maximum(steepest[rows, columns], angle * (view.inset > 0.0))
-    least = min(_RIM_RAD, _RIM_SHARE * float(np.quantile(steepest[site.overlap > 0.0], 0.9)))
+    least = find_rim_angle(steepest[site.overlap > 0.0])
     inside = find_outline(steepest > least, _RIM_CELLS) & find_outline(site.overlap > 0.0, 2)
     smooth = inside & (cv2.GaussianBlur(inside.astype(np.float32), (0, 0), _SMOOTH_CELLS) > _SMOOTH_SHARE)
     # Places that no photo shows belong to the site if it encloses them.
     return replace(site, overlap=np.maximum(site.overlap, 1.0) * (smooth if smooth.any() else inside))
+
+
+def find_rim_angle(steepest_rad: Floats) -> float:
+    """The angle below the horizon at which the rim of a site begins, from the steepest view of each place (n,)."""
+    return min(_RIM_RAD, _RIM_SHARE * float(np.quantile(steepest_rad, 0.9)))
 
 
 def add_depth_maps(site: CoarseSite, maps: Sequence[DepthMap], cache: Path) -> CoarseSite:

@@ -10,10 +10,9 @@ import numpy as np
 from pipeline.flight import FirstPose, Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, Camera
-from pipeline.geometry.groups import label_components
 from pipeline.geometry.poses import CameraPose, PoseCovariances
 from pipeline.refinement.feature_tracks import TrackShard
-from pipeline.refinement.flight._datum_fit import with_datum
+from pipeline.refinement.flight._datum_fit import label_parts, with_datum
 from pipeline.refinement.flight._lost_photos import find_lost_photos
 from pipeline.refinement.flight._network import AdjustmentState
 from pipeline.refinement.flight._variance_components import Solution
@@ -38,7 +37,8 @@ def collect_flight(
     names = list(log.priors)
     lens_covariance = model.of_lenses()
     main_errors, weights = lenses.main_errors(lens_covariance)
-    errors = with_datum(model, state, model.of_poses(log, near, weights), main_errors, weights)
+    parts = label_parts(_list_joined_frames(stated.tracks, weighted.set_aside), len(names))
+    errors, separate_parts = with_datum(model, state, model.of_poses(log, near, weights), main_errors, weights, parts)
     with_noise = replace(stated, own_sigma=weighted.own_sigma, jitter_s=weighted.jitter_s, set_aside=weighted.set_aside)
     # A delay far beyond its stated sigma is reported with the wider prior that it needs.
     with_delay = replace(stated, clock_factor=with_possible_drift(weighted).clock_factor)
@@ -51,7 +51,8 @@ def collect_flight(
         cameras=dict(zip(names, _list_cameras(lenses, state), strict=True)),
         systematic_errors=parameters,
         scatter=weighted.inflation,
-        n_components=_count_components(stated.tracks, len(names), weighted.set_aside),
+        n_components=len(np.unique(parts[parts >= 0])),
+        separate_parts=separate_parts,
         converged=state.converged,
         lens_errors=lenses.errors_by_frame(*lenses.relate_to_adjusted(main_errors, lens_covariance, state.lens), names),
         noise_factors={name: round(factor, 3) for name, factor in zip(_LOG_ERRORS, noise_factors, strict=True)},
@@ -91,14 +92,9 @@ def _list_frames(
     return refined
 
 
-def _count_components(tracks: Sequence[TrackShard], frames: int, set_aside: frozenset[tuple[int, int]]) -> int:
-    """Number of sets of frames that tracks connect; ignores frames without tracks."""
+def _list_joined_frames(tracks: Sequence[TrackShard], set_aside: frozenset[tuple[int, int]]) -> list[tuple[int, int]]:
     pairs = [(int(ref), int(src)) for shard in tracks for ref, *sources in shard.frames for src in sources]
-    pairs = [pair for pair in pairs if pair not in set_aside]
-    if not pairs:
-        return 0
-    ends = np.array(pairs)
-    return len(np.unique(label_components(ends, frames)[ends]))
+    return [pair for pair in pairs if pair not in set_aside]
 
 
 def _list_parameters(

@@ -7,14 +7,16 @@ gives its covariance with all of them.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from functools import partial
 
 import numpy as np
 
+from pipeline.engine.facts import SeparateParts, require
 from pipeline.flight import Flight
-from pipeline.geometry._datum import FlightDatum, similarity_jacobian
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry._datum import LEAST_PART_SHARE, SCALE, TILT, FlightDatum, similarity_jacobian
+from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.groups import label_components
 from pipeline.geometry.poses import LENS, CameraPose, PoseCovariances, common_covariance, frame_covariance
 from pipeline.refinement.feature_tracks import TrackShard
 from pipeline.refinement.flight._network import AdjustmentState
@@ -69,6 +71,28 @@ class _Places:
             shape_m2 = self.noise_m2 + self._remove(datum)
         return datum
 
+    def fit_parts(
+        self, multiply: Callable[[Floats], Floats], names: Sequence[str], part_of_frame: Ints
+    ) -> SeparateParts | None:
+        """The worst datum of the parts; None for one part. Far parts would give one datum a long, false lever."""
+        part_of_place = part_of_frame[self.sources[:, 0]]
+        parts = np.unique(part_of_frame[part_of_frame >= 0])
+        if len(parts) < 2 or not len(self.points):
+            return None
+        shares = np.array([np.mean(part_of_place == part) for part in parts])
+        large = parts[shares >= min(LEAST_PART_SHARE, shares.max())]
+        datums = [require(self._take(part_of_place == part).fit_datum(multiply)) for part in large]
+        variances = np.array([np.diag(datum.covariance) for datum in datums])
+        further = np.delete(parts, np.argmax(shares))
+        return SeparateParts(
+            further_frames=[[names[int(frame)] for frame in np.flatnonzero(part_of_frame == part)] for part in further],
+            scale=float(np.sqrt(variances[:, SCALE].max())),
+            tilt_rad=float(np.sqrt(variances[:, TILT].mean(axis=1).max())),
+        )
+
+    def _take(self, rows: Bools) -> _Places:
+        return _Places(*(getattr(self, field.name)[rows] for field in fields(self)))
+
     def _fit(self, weights: Floats, multiply: Callable[[Floats], Floats]) -> FlightDatum:
         centre = np.average(self.points, axis=0, weights=weights)
         design = similarity_jacobian(self.points - centre)
@@ -89,6 +113,12 @@ class _Places:
         return np.maximum(self.variance_m2 - of_datum, 0.0)
 
 
+def label_parts(pairs: Sequence[tuple[int, int]], n_frames: int) -> Ints:
+    """(n,) the same number for the frames that some pairs join; -1 for a frame in no pair."""
+    ends = np.array(pairs, np.int64).reshape(-1, 2)
+    return np.where(np.isin(np.arange(n_frames), ends), label_components(ends, n_frames), -1)
+
+
 def _sample_places(tracks: Sequence[TrackShard], centres: Floats, wrong: frozenset[tuple[int, int]]) -> PairPoints:
     """About PLACES tracks from all over a flight."""
     seen = PairPoints.from_tracks(tracks, centres, wrong)
@@ -96,25 +126,31 @@ def _sample_places(tracks: Sequence[TrackShard], centres: Floats, wrong: frozens
 
 
 def with_datum(
-    model: FlightErrors, state: AdjustmentState, errors: PoseCovariances, main: Floats, weights: Floats
-) -> PoseCovariances:
-    """The errors of adjusted poses, with their datum; `main` and `weights` are those of `main_errors`."""
+    model: FlightErrors, state: AdjustmentState, errors: PoseCovariances, main: Floats, weights: Floats, parts: Ints
+) -> tuple[PoseCovariances, SeparateParts | None]:
+    """The errors of adjusted poses, with their datum; `main` and `weights` are those of `main_errors`.
+
+    Also returns the errors of the `parts`, which come from `label_parts`.
+    """
     problem = model.problem
     seen = _sample_places(problem.tracks, state.placed.centre, problem.set_aside)
     if not len(seen.frames):
-        return errors
+        return errors, None
     found = seen.triangulate(problem.lenses, state.placed, state.lens, state.turned)
     places = _Places.of(seen.frames, found, problem.lenses, main, errors)
-    return replace(errors, datum=places.fit_datum(partial(model.multiply, weights)))
+    multiply = partial(model.multiply, weights)
+    return replace(errors, datum=places.fit_datum(multiply)), places.fit_parts(multiply, list(errors.index), parts)
 
 
-def with_logged_datum(log: Flight, tracks: Sequence[TrackShard], errors: PoseCovariances) -> PoseCovariances:
-    """The errors of the logged poses, with the datum of the map that they give."""
+def with_logged_datum(
+    log: Flight, tracks: Sequence[TrackShard], errors: PoseCovariances
+) -> tuple[PoseCovariances, SeparateParts | None]:
+    """The same for the logged poses, and the map that they give."""
     poses = list(log.priors.values())
     placed = CameraPose(np.array([pose.rotation for pose in poses]), np.array([pose.centre for pose in poses]))
     seen = _sample_places(tracks, placed.centre, frozenset())
     if not len(seen.frames):
-        return errors
+        return errors, None
     pair = seen.frames @ (len(poses), 1)
     seen = seen.take(np.flatnonzero(np.isin(pair, pair[:_LOGGED_PAIRS])))
     frames = np.unique(seen.frames)
@@ -127,4 +163,7 @@ def with_logged_datum(log: Flight, tracks: Sequence[TrackShard], errors: PoseCov
     lenses = LensCalibration.from_flight(log)
     main, _ = lenses.main_errors(np.diag(lenses.sigma[lenses.unknown] ** 2))
     found = seen.triangulate(lenses, placed, np.zeros(len(lenses.sigma)), np.zeros((len(poses), 3)))
-    return replace(errors, datum=_Places.of(seen.frames, found, lenses, main, errors).fit_datum(multiply))
+    places = _Places.of(seen.frames, found, lenses, main, errors)
+    pairs = [(errors.index[one.ref], errors.index[one.src]) for one in log.pairs.values()]
+    separate = places.fit_parts(multiply, list(errors.index), label_parts(pairs, len(poses)))
+    return replace(errors, datum=places.fit_datum(multiply)), separate

@@ -9,7 +9,7 @@ from itertools import combinations
 import numpy as np
 from scipy.sparse import coo_array, csr_array, eye_array
 
-from pipeline.engine.facts import FlightShift, ObservationGroup, ReferenceFit
+from pipeline.engine.facts import FlightShift, ObservationGroup, ReferenceFit, SeparateParts
 from pipeline.flight import Flight, frames_of_pairs, select
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import Camera
@@ -71,6 +71,7 @@ class RefinedFlight:
     groups: tuple[ObservationGroup, ...] = ()
     flight_shifts: tuple[FlightShift, ...] = ()
     lost_frames: tuple[str, ...] = ()  # Those whose matches are all set aside
+    separate_parts: SeparateParts | None = None
 
     def subset(self, frames: Iterable[str]) -> RefinedFlight:
         """What `pair` needs for pairs of these frames."""

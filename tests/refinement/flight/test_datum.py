@@ -42,7 +42,7 @@ def test_the_parts_are_those_of_the_dense_covariance(monkeypatch, is_adjusted):
         flight = network.adjust(scale_sigma=0.02, tilt_sigma_rad=0.05)
     else:
         flight = logged_flight(network.log, covisible_pairs(network.log))
-        flight = replace(flight, errors=_datum_fit.with_logged_datum(network.log, network.tracks, flight.errors))
+        flight = replace(flight, errors=_datum_fit.with_logged_datum(network.log, network.tracks, flight.errors)[0])
     flight = replace(flight, errors=pose_covariances_from_table(covariances_table(flight.errors)))
     ground = network.map_ground(flight)
     covariance, shape_m = split_densely(ground, flight.errors)

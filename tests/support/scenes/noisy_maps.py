@@ -8,7 +8,7 @@ import pyarrow.parquet as pq
 
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.flight_label import FlightLabel
-from pipeline.fusion._error_parts import predict_depth_error, summarize_errors
+from pipeline.fusion._error_parts import predict_depth_error, sample_points, summarize_errors
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.points.geoparquet import PointDataset, write_dataset
@@ -53,7 +53,8 @@ class NoisyMap:
         context.tables["pairs"] = PAIRS.from_rows([])
         self._write_points(folder / "points", self._write_depths(folder / "depths"))
         STAGES["score"].run(ScoreConfig(**self._write_reference(folder, kind)), context)
-        accuracy = summarize_errors(PointDataset(folder / "points")).to_json()
+        written = PointDataset(folder / "points")
+        accuracy = summarize_errors(written, sample_points(written)).to_json()
         accuracy["depth"] = predict_depth_error(folder / "depths", "epitransfer")
         facts = {"ingest": context.ingest, "fuse": {"accuracy": accuracy}, "score": context.recorded}
         return RunFacts.of(facts | {"refine": {"frames_refined": 20}, "depth": {"beside_share": 1.0}})

@@ -27,7 +27,7 @@ _TYPED_NUMBER = re.compile(r"\s*+([-+]?[\d.,]++(?:e[-+]?\d++)?)\s*+(\S*+)\s*+")
 # How many of each make one.
 _PER_METRE = {"": 1.0, "m": 1.0, "cm": 100.0, "mm": 1000.0}
 _PER_SHARE = {"": 1.0, "%": 100.0}
-_IMPROVE = "improve the map with control points (refine.control_points) or a tie to LiDAR (refine.reference)"
+_IMPROVE = "add control points (refine.control_points), or tie the map to LiDAR (refine.reference)"
 
 
 def _parse_limit(units: Mapping[str, float], example: str, given: Any) -> Any:
@@ -109,7 +109,7 @@ def _check_error(
         return Criterion(False, f"{statement} ({limit}{demand})", _suggest_measurement(facts, name))
     # The marks of a checkpoint are more accurate than a point of the map.
     noise_m = assessment.local.value if assessment.local and name == "vertical" else 0.0
-    if bound.source is Evidence.CHECKPOINTS and bound.upper_m <= limit_m < noise_m:
+    if bound.source is Evidence.CHECKPOINTS and bound.value_m <= limit_m < noise_m:
         statement = (
             f"the noise of single heights is {_format_beside(noise_m, limit_m)} m, which checkpoints do not show"
         )

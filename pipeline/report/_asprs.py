@@ -29,7 +29,8 @@ _CLASS_STEPS = (1.0, 1.5, 2.0, 2.5, 3.0, 4.0, 5.0, 7.5)
 _CM = 100.0
 SCOPE = (
     "The checkpoints were measured in the adjusted photos, not in the points, the surface or the orthomosaic. "
-    "Each RMSE includes the stated error of their survey."
+    "Each RMSE includes the stated error of their survey. "
+    "The acceptance is stricter than a class, since it allows for chance."
 )
 
 

@@ -43,6 +43,8 @@ from pipeline.report.run_data import RunData, checkpoint_places, control_point_p
 from pipeline.report.summary import Numbers, Overview, build_overview, path_lines, report_numbers
 
 _MOST_PAGES = 4
+# A signed report lists all checkpoints. So many fit beside the rest, and so many on a further page.
+_CHECKPOINTS_WITHIN, _CHECKPOINTS_PER_PAGE = 15, 50
 # Rows of one table: more never fit, and fewer say nothing.
 _MOST_ROWS, _FEWEST_ROWS = 150, 3
 _NARROW_LEGEND = 2.0  # the widest range of an index
@@ -248,9 +250,14 @@ def _lens_tables(run: RunData, *, with_sigmas: bool) -> Iterator[ReportTable]:
         )
 
 
+def _may_shorten(table: ReportTable) -> bool:
+    """Statements and surveyed coordinates stay whole."""
+    return bool(table.head) and not table.wide
+
+
 def _shorten(table: ReportTable, most: int) -> ReportTable:
-    """A table with at most `most` rows. The last stays: it may be a mean. Lists of statements stay whole."""
-    if len(table.rows) <= most or not table.head:
+    """A table with at most `most` rows. The last stays: it may be a mean."""
+    if len(table.rows) <= most or not _may_shorten(table):
         return table
     gap = ("…", *[""] * (len(table.rows[0]) - 1))
     note = f"{pluralize(len(table.rows) - most, 'row')} left out for lack of space. {table.note}"
@@ -263,16 +270,18 @@ def _typeset(content: dict[str, Any], tables: Sequence[ReportTable], folder: Pat
 
     (main := folder / "report.typ").write_bytes((resources.files(__package__) / main.name).read_bytes())
     fonts, most = typst.Fonts(), min(max(len(table.rows) for table in tables), _MOST_ROWS)
+    surveyed = sum(len(table.rows) for table in tables if table.wide)
+    most_pages = _MOST_PAGES + math.ceil((surveyed - _CHECKPOINTS_WITHIN) / _CHECKPOINTS_PER_PAGE)
     while True:
         shown = [asdict(_shorten(table, most)) for table in tables]
         text = json.dumps(content | {"tables": shown}, default=sorted, ensure_ascii=False)
         (folder / "content.json").write_text(text, encoding="utf-8", errors="replace")
         compiler = typst.Compiler(main, font_paths=fonts)
         pages = int(compiler.query("<pages>", field="value", one=True))
-        if pages <= _MOST_PAGES or most <= _FEWEST_ROWS:
+        if pages <= most_pages or most <= _FEWEST_ROWS:
             break
         most = most * 4 // 5
-    for table in (table for table in tables if table.head and len(table.rows) > most):
+    for table in (table for table in tables if _may_shorten(table) and len(table.rows) > most):
         say(f'warning: "{table.caption}" shows only {most} of its {len(table.rows)} rows, to keep the PDF short')
     try:
         # Only PDF/A makes Typst report a letter that no font has.

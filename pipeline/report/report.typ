@@ -75,12 +75,15 @@
       centred(-3mm, share * height, rotate(-90deg, text(7pt, soft, label)))
     }
   })))
+  let colours = if map.colours != none { colour-bar(map.colours) }
+  let is-narrow = space.width < 120mm
   block(above: 7mm, below: 2mm, grid(
     columns: (auto, 1fr, auto), align: (left + horizon, center + horizon, right + horizon),
     scale-bar(map.bar, width),
-    if map.colours != none { colour-bar(map.colours) },
+    if not is-narrow { colours },
     if map.north_deg != none { north-arrow(map.north_deg) },
   ))
+  if is-narrow { block(above: 0mm, below: 2mm, colours) }
   block(above: 0mm, small[
     #map.caption #map.camera_caption Coordinates in #map.unit.
     #if map.control.len() > 0 [#box(triangle) Control point.]
@@ -107,7 +110,7 @@
 
 #let numbers(one) = {
   set text(size: 8.5pt)
-  let first = if one.head.len() <= 4 { 2fr } else if one.texts.len() > 0 { 62mm } else if one.wide.len() > 0 { 24mm } else { 36mm }
+  let first = if one.head.len() <= 4 { 2fr } else if one.texts.len() > 0 { 62mm } else if one.wide.len() > 0 { 29mm } else { 36mm }
   table(
     columns: (first, ..range(1, one.head.len()).map(x => if x in one.wide { 1.65fr } else { 1fr })),
     inset: (x: 3pt, y: 3.2pt), stroke: (_, y) => (bottom: 0.5pt + if y == 0 { soft } else { rule }),
@@ -151,12 +154,14 @@
 })
 #let body = report.tables.len() - report.appendices
 #for one in report.tables.slice(0, body) { titled(one) }
-#for map in report.maps.slice(1) {
-  block(breakable: false, above: 7mm, {
-    heading(map.heading)
-    // Names would hide a small map; the first one has them.
-    site-map((..map, names: ()), (width: 176mm, height: 85mm))
-  })
+// Names would hide a small map; the first one has them.
+#let small-map(map, width) = {
+  heading(map.heading)
+  site-map((..map, names: ()), (width: width, height: 78mm))
+}
+#for maps in report.maps.slice(1).chunks(2) {
+  let width = if maps.len() == 2 { 85mm } else { 176mm }
+  block(breakable: false, above: 7mm, grid(columns: (width,) * maps.len(), gutter: 6mm, ..maps.map(map => small-map(map, width))))
 }
 #for one in report.tables.slice(body) { titled(one) }
 #block(breakable: false, above: 7mm, {

@@ -36,6 +36,14 @@ class RunTraits:
         """Poses come from a log, a bag or a file of positions."""
         return any(self._setting("ingest", key) for key in ("logs", "bags"))
 
+    def has_limits(self) -> bool:
+        """The workflow has `[accept]`."""
+        return self._folder is None or "accept" in self._folder.workflow
+
+    def has_parts(self) -> bool:
+        """No pair joins some photos to the others."""
+        return len(self.records.get("depth", {}).get("facts", {}).get("parts") or ()) > 1
+
     def has_bags(self) -> bool:
         """The images come from bags."""
         return bool(self._setting("ingest", "bags"))

@@ -90,6 +90,17 @@ WRONG_HEIGHTS = WrongResult(
 
 WRONG_RESULTS = (
     WrongResult(
+        "that passed limits of `[accept]`",
+        "**A measurement of a corner, or a rough one, could pass a map with three times the allowed error.** A lost "
+        "strip did not lower the coverage",
+        "unreleased", "fuse", RunTraits.has_limits,
+    ),
+    WrongResult(
+        "in parts that no photo joins",
+        "**They stated the scale and the tilt of one rigid map,** which could be many times too accurate",
+        "unreleased", "refine", RunTraits.has_parts,
+    ),
+    WrongResult(
         "oblique, with positions but without attitudes",
         "**In a turn, the model could fold, replace right positions or get a second lens.** A small map could tilt by "
         "four times its sigma",

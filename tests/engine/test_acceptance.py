@@ -2,17 +2,20 @@
 
 import pytest
 
-from pipeline.engine._acceptance import AcceptConfig, check_acceptance
+from pipeline.engine._accept_limits import AcceptConfig, check_acceptance
+from pipeline.engine.config import resolve_configuration
+from pipeline.engine.errors import UsageError
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.findings import Doubt
 from pipeline.engine.verdict import Gaps, Judgement, Verdict, VerdictReason
 
 ACCURACY = {"horizontal_m": 0.25, "shared_m": 0.4, "within_m": 0.3, "local_m": 0.1, "worst_share": 0.0}
-GOOD = Judgement(gaps=Gaps(9, 0, with_points=0.75))
+GOOD = Judgement(gaps=Gaps(9, 0, with_points=0.99))
 
 
 def check(judgement=GOOD, facts=None, **limits):
-    known = {"ingest": {"height_datum": "ellipsoidal"}, "fuse": {"accuracy": ACCURACY}} | (facts or {})
+    known = {"ingest": {"height_datum": "ellipsoidal"}, "fuse": {"accuracy": ACCURACY}}
+    known |= {"surface": {"flown": {"share": 0.75}}} | (facts or {})
     return check_acceptance(AcceptConfig(**limits), RunFacts.of(known), judgement)
 
 
@@ -41,13 +44,34 @@ def test_verdict():
 
 
 def test_only_a_measured_figure_passes_if_that_is_asked_for():
-    checked = {"refine": {"checkpoints": {"n": 9, "rmse_h_m": 0.2, "rmse_v_m": 0.4}}}
-    assert check(facts=checked, horizontal_m=0.21, measured=True).is_accepted
-    missed = check(facts=checked, within_m=1.0, measured=True)
+    missed = check(within_m=1.0, measured=True)
     assert not missed.is_accepted
     assert "0.3 m, but only predicted (accept.within_m = 1.0" in missed.reason
 
 
 def test_an_unknown_figure_fails():
     assert not check(facts={"ingest": {"height_datum": "unknown"}}, vertical_m=99.0).is_accepted
-    assert not check(Judgement(), coverage=0.0).is_accepted
+    assert not check(facts={"surface": {}}, coverage=0.0).is_accepted
+
+
+def test_photos_without_a_position_count_as_lost_ground():
+    facts = {"surface": {"flown": {"share": 0.9, "unplaced_share": 0.5}}}
+    assert "is 0.45, if the photos without a position" in check(facts=facts, coverage=0.5).reason
+
+
+@pytest.mark.parametrize("typed", [0.1, "0.1", "0,1", "0.1 m", " 10cm ", "100 MM", "1e-1"])
+def test_a_limit_may_be_typed_with_its_unit(typed):
+    limits = resolve_limits(within_m=typed, coverage="80 %")
+    assert (limits.within_m, limits.coverage) == (0.1, 0.8)
+
+
+@pytest.mark.parametrize("key", ["within_m", "coverage", "verdict", "measured"])
+@pytest.mark.parametrize("typed", ["", " ", "m", "0.1 ft", "-1", "nan", "1,2,3"])
+def test_an_empty_or_unclear_limit_is_an_error(key, typed):
+    with pytest.raises(UsageError) as raised:
+        resolve_limits(**{key: typed})
+    assert f"accept.{key}" in str(raised.value)
+
+
+def resolve_limits(**limits):
+    return resolve_configuration([("a test", {"accept": limits})], {"accept": AcceptConfig}).sections["accept"]

@@ -41,6 +41,14 @@ class NoisyMap:
     outliers: float = 0.0  # the share of the points that are 2 m too high
     covered: float = 1.0  # the share of the photo's width that has returns
     gap_m: float = 0.0  # of the reference above the map
+    shift_m: tuple = (0.0, 0.0)  # of the reference from the map: east and north
+    slope: tuple = (0.0, 0.0)  # of the reference against the map, likewise
+    seed: int = 0
+
+    def list_true_errors(self):
+        """(count, 3) of the points, if the reference is the truth."""
+        _, rays, depth_m = self._draw_depths()
+        return _CENTRE + rays * depth_m[:, None] - self._move(_CENTRE + rays * _cast(rays)[:, None])
 
     def score(self, folder, kind):
         """Runs the stage `score`; returns the facts of the whole run."""
@@ -59,14 +67,22 @@ class NoisyMap:
         facts = {"ingest": context.ingest, "fuse": {"accuracy": accuracy}, "score": context.recorded}
         return RunFacts.of(facts | {"refine": {"frames_refined": 20}, "depth": {"beside_share": 1.0}})
 
-    def _write_depths(self, folder):
-        rng = np.random.default_rng(0)
+    def _move(self, points):
+        shift_m = np.array([*self.shift_m, self.gap_m])
+        return points + shift_m + np.outer(points[:, :2] @ self.slope, (0.0, 0.0, 1.0))
+
+    def _draw_depths(self):
+        rng = np.random.default_rng(2 * self.seed)
         pixels = rng.uniform(0.0, (CAMERA.width, CAMERA.height), (self.count, 2))
         rays = CAMERA.rays(pixels) * _DOWN
         radius = np.hypot(*rays.T[:2])
         depth_m = _cast(rays) * (1.0 + self.depth_scale) + self.dome_m * (radius / radius.max()) ** 2
         depth_m += rng.normal(0.0, self.noise * NOISE_M, self.count)
         depth_m[: round(self.outliers * self.count)] -= 2.0
+        return pixels, rays, depth_m
+
+    def _write_depths(self, folder):
+        pixels, rays, depth_m = self._draw_depths()
         alike = {"pair_id": "f0~f1", "frame_id": "f0", "method": "epitransfer", "kept": True, "reason": ""}
         alike |= {"src_u": 0.0, "src_v": 0.0, "parallax_deg": 9.0}
         alike |= dict.fromkeys(["sigma_own_m", "sigma_pixel_m"], self.stated * NOISE_M)
@@ -93,7 +109,7 @@ class NoisyMap:
 
     def _write_reference(self, folder, kind):
         """Returns the settings that name it."""
-        rng = np.random.default_rng(1)
+        rng = np.random.default_rng(2 * self.seed + 1)
         if kind == "depth images":
             v, u = np.mgrid[0 : CAMERA.height : 3, 0 : CAMERA.width : 3].reshape(2, -1)
             rays = CAMERA.rays(np.column_stack([u, v]).astype(float)) * _DOWN
@@ -104,7 +120,7 @@ class NoisyMap:
             return {"depth_images": str(folder / "*.png"), "depth_units_per_m": 1000.0}
         xy = rng.uniform((-19.0, -15.0), (19.0, 15.0), (12_000, 2))
         xy = xy[xy[:, 0] <= np.quantile(xy[:, 0], self.covered)]
-        returns = np.column_stack([xy, self.gap_m + _ground(xy) + self._draw_noise(xy, rng)])
+        returns = self._move(np.column_stack([xy, _ground(xy) + self._draw_noise(xy, rng)]))
         if kind == "sweeps":
             (folder / "sweeps").mkdir()
             write_tile(folder / "sweeps" / "all.laz", returns, None)

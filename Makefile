@@ -74,7 +74,7 @@ help:
 
 # Installs dependencies again only when these files change. The other sources are used in place.
 # The core is enough to process photos, and the quick tests need no large package; everything else needs all.
-INSTALLED := pyproject.toml constraints.txt $(wildcard stages/epitransfer/*.py)
+INSTALLED := pyproject.toml constraints.txt workflows/season.mk $(wildcard stages/epitransfer/*.py)
 $(CORE): $(INSTALLED)
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet $(PINS) --editable .
@@ -102,7 +102,8 @@ example: example/workflow.toml
 
 run: $(CORE)
 	@test -n "$$WORKFLOW" || { echo "usage: make run WORKFLOW=workflows/NAME.toml [OUT=folder]" >&2; exit 2; }
-	@name=$$(basename -- "$$WORKFLOW" .toml) && \
+	@name=$$(basename -- "$$WORKFLOW" .toml) && public="$$(dirname -- "$$WORKFLOW")/public/$$name.toml" && \
+	if test ! -e "$$WORKFLOW" && test -f "$$public"; then WORKFLOW=$$public; fi && \
 	$(BIN)/epitransfer run --strict --jobs $(JOBS) --out "$${OUT:-runs/$$name}" -- "$$WORKFLOW"
 
 paper: $(READY) $(if $(WORKFLOW),,example/workflow.toml)

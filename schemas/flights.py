@@ -40,5 +40,6 @@ FLIGHTS = TableSchema(
         Column("clock", pa.string(), "Of all its times: utc, or local if the time zone is unknown.", nullable=True),
         Column("accepted", pa.bool_(), "Whether the map meets `[accept]`; null without that section.", nullable=True),
         Column("acceptance", pa.string(), "The limits, with the figures that decided.", nullable=True),
+        Column("name", pa.string(), "Of its card in a season, as `flight` in flights.csv; else null.", nullable=True),
     ),
 )

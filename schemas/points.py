@@ -18,12 +18,24 @@ POINTS = TableSchema(
         float64("z", "m", "Height.", frame="dataset CRS"),
         float32("sigma_x_m", "m", "One sigma along x, including common errors of the flight.", frame="dataset CRS"),
         float32("sigma_y_m", "m", "One sigma along y, including common errors of the flight.", frame="dataset CRS"),
-        float32("sigma_z_m", "m", "One sigma along z, including common errors of the flight.", frame="dataset CRS"),
+        float32(
+            "sigma_z_m",
+            "m",
+            "One sigma along z, including common errors of the flight. With the height datum unknown or takeoff, it "
+            "lacks the offset of that zero.",
+            frame="dataset CRS",
+        ),
         float32("cov_xy", "m2", "Covariance of x and y.", frame="dataset CRS"),
         float32("cov_xz", "m2", "Covariance of x and z.", frame="dataset CRS"),
         float32("cov_yz", "m2", "Covariance of y and z.", frame="dataset CRS"),
         float32("sigma_local_m", "m", "One sigma of the height, without what neighbours share.", frame="dataset CRS"),
-        Column("quality", pa.uint8(), "1 best to 4 worst, by what confirms the point and by sigma_local_m.", "1"),
+        Column(
+            "quality",
+            pa.uint8(),
+            "Keep 1 to 3. 1: from three pairs or more; 2: from two; 3: from one; each one worse if sigma_local_m is "
+            "large. 4: doubtful.",
+            "1",
+        ),
         count("n_pairs", "Number of pairs that observe the point."),
         count("n_frames", "Number of frames that observe the point."),
         text("frame_id", "The ref frame of the best observation."),

@@ -160,7 +160,7 @@ def main() -> None:
     for name in names:
         run = options.out / name
         if not options.score_only:
-            run_afresh([*options.program, "run", PROJECT / "workflows" / f"{name}.toml"], run, options.jobs)
+            run_afresh([*options.program, "run", PROJECT / "workflows" / "public" / f"{name}.toml"], run, options.jobs)
         cells = {"flight": name} | run_cells(run, FLIGHTS[name].photos)
         colmap = measure_colmap(CACHE / name, cached_only=options.cached_colmap or options.score_only)
         if "CPU s" in cells:

@@ -88,7 +88,7 @@ def main() -> None:
     for log in ("positions", "attitudes")[: 1 + options.attitudes]:
         run = options.out / log
         if not options.score_only:
-            command = [*options.program, "run", PROJECT / "workflows" / "aos.toml"]
+            command = [*options.program, "run", PROJECT / "workflows" / "public" / "aos.toml"]
             run_afresh([*command, f"--set=ingest.logs={_FLIGHT / log}.csv"], run, options.jobs)
         print_row(_COLUMNS, {"log": log} | cost_cells(run) | score_strip(run))
 

@@ -54,7 +54,7 @@ def list_inputs(name: str, out: Path) -> list[str | Path]:
     """The arguments of `run` for a set; a rendered one is written into `out` the first time."""
     if name not in _RENDERED:
         exact = (*EXACT[1:], "ingest.pose_sigma_m=0.00001") if name == "art" else ()
-        return [PROJECT / "workflows" / f"{name}.toml", *(word for one in exact for word in ("--set", one))]
+        return [PROJECT / "workflows" / "public" / f"{name}.toml", *(word for one in exact for word in ("--set", one))]
     if not (folder := out / f"{name}.in").exists():
         render(folder, _RENDERED[name])
     settings = [word for one in EXACT for word in ("--set", one)]

@@ -136,9 +136,9 @@ def test_kitti_camera_and_poses_project_as_p2_does(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", FLIGHTS)
 def test_workflows_name_input_files_only(name: str) -> None:
-    sections = tomllib.loads((PROJECT / "workflows" / f"{name}.toml").read_text())
+    sections = tomllib.loads((PROJECT / "workflows" / "public" / f"{name}.toml").read_text())
     assert sections["ingest"].keys() & {"photos", "videos"}
-    assert all(value.startswith(f"../flights/{name}/") for keys in sections.values() for value in keys.values())
+    assert all(value.startswith(f"../../flights/{name}/") for keys in sections.values() for value in keys.values())
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ def map_half(out: Path, flight: str, half: int) -> Path:
             if not (photos / photo.name).exists():
                 (photos / photo.name).symlink_to(photo.resolve())
         settings = ["--set", f"ingest.photos={photos.resolve()}", "--set", "refine.control_points=none"]
-        command = [sys.executable, "-m", "epitransfer", "run", str(PROJECT / "workflows" / f"{flight}.toml")]
+        command = [sys.executable, "-m", "epitransfer", "run", str(PROJECT / "workflows" / "public" / f"{flight}.toml")]
         subprocess.run(
             [*command, *settings, "--out", run, "--to", "fuse", "--jobs", "1"], check=True, stdout=sys.stderr
         )

@@ -138,7 +138,9 @@ def main() -> None:
     for name in names:
         logged, control = options.logged / name, CACHE / name / "gcp_list.txt"
         if not (options.score_only or (logged / "points").exists()):
-            run_afresh([*options.program, "run", PROJECT / "workflows" / f"{name}.toml"], logged, options.jobs)
+            run_afresh(
+                [*options.program, "run", PROJECT / "workflows" / "public" / f"{name}.toml"], logged, options.jobs
+            )
         with_log = {f"{column} with log": cell for column, cell in _cells(name, logged).items()}
         trials = {name: []} | (
             {f"{name}-control": [f"--set=refine.control_points={control}"]} if control.exists() else {}

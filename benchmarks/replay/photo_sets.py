@@ -85,7 +85,7 @@ def _lay_out(name: str, home: Path) -> tuple[list[str | Path], TruePoses | None]
         words: list[str | Path] = ["--photos", shared / _SHARED[base]]
         return words, _read_room(shared) if base == "room" else _read_tags(words, home)
     if base in FLIGHTS and not variant:
-        return [PROJECT / "workflows" / f"{base}.toml"], None
+        return [PROJECT / "workflows" / "public" / f"{base}.toml"], None
     if base in FLIGHTS:
         write_copy(CACHE / base / "photos", variant, photos)
         return ["--photos", photos], None

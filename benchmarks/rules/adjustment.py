@@ -131,7 +131,7 @@ def _measure_flight(flight: str, options: AdjustmentOptions, folder: Path) -> Fi
 
 def _measure_strip(_: str, options: AdjustmentOptions, folder: Path) -> Figures:
     """`aos` against its terrain model."""
-    words = ["run", PROJECT / "workflows" / "aos.toml", "--out", folder / "run", "--to", "fuse"]
+    words = ["run", PROJECT / "workflows" / "public" / "aos.toml", "--out", folder / "run", "--to", "fuse"]
     run_command([*words, *(["--from", "refine"] * (folder / "run").exists())], folder / "log", refine=options)
     return {name: float(score_strip(folder / "run")[name]) for name in ("error m", "roll deg")}
 

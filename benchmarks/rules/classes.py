@@ -37,7 +37,7 @@ def _measure_tiles(site: str, options: ClassOptions, folder: Path) -> Figures:
 def _measure_flight(name: str, options: ClassOptions, folder: Path) -> Figures:
     run, work = RunFolder(folder / "run"), Work()
     terrain = run.output_path(PRODUCTS["terrain"])
-    mapping = ["run", PROJECT / "workflows" / f"{name}.toml", "--out", run.root, "--dense", "--to", "dense"]
+    mapping = ["run", PROJECT / "workflows" / "public" / f"{name}.toml", "--out", run.root, "--dense", "--to", "dense"]
     if not terrain.exists() and any(run_command(words, folder / "log") for words in (mapping, ["terrain", run.root])):
         raise SystemExit(f"{name} gave no terrain; see {folder / 'log'}")
     points = load_points(run, None, dense=True)

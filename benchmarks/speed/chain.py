@@ -51,8 +51,8 @@ def list_files(files: dict[str, str]) -> str:
 
 def write_workflow(flight: str, files: dict[str, str], path: Path) -> Path:
     """The workflow of a flight, with dense points and some files by product."""
-    text = (PROJECT / "workflows" / f"{flight}.toml").read_text(encoding="utf-8")
-    text = text.replace("../flights", CACHE.as_posix()) + f"\n[dense]\n\n[export]\nfiles = {list_files(files)}\n"
+    text = (PROJECT / "workflows" / "public" / f"{flight}.toml").read_text(encoding="utf-8")
+    text = text.replace("../../flights", CACHE.as_posix()) + f"\n[dense]\n\n[export]\nfiles = {list_files(files)}\n"
     path.write_text(text, encoding="utf-8")
     return path
 

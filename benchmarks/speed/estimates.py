@@ -52,7 +52,7 @@ def compare(flight: str, options: list[str]) -> str:
     estimate, kind = estimate_run(CACHE / flight / "photos"), "dense_" if options else ""
     with TemporaryDirectory() as folder:
         run = Path(folder, "run")
-        workflow = PROJECT / "workflows" / f"{flight}.toml"
+        workflow = PROJECT / "workflows" / "public" / f"{flight}.toml"
         cost, megabytes = measure_disk([*_PROGRAM, "run", workflow, "--out", run, *options], run)
     seconds, size = estimate[f"{kind}seconds"], estimate[f"{kind}megabytes"]
     return f"| {flight} | {seconds} / {cost.wall_s:.0f} | {size} / {megabytes:.0f} |"

@@ -55,7 +55,7 @@ class _Trial:
 
 def _name_inputs(flight: str, out: Path) -> list[str | Path]:
     if flight not in _SMALL:
-        return [PROJECT / "workflows" / f"{flight}.toml"]
+        return [PROJECT / "workflows" / "public" / f"{flight}.toml"]
     if not (out / "photos").exists():
         shutil.unpack_archive(PROJECT / "tests/data/run_folders.tar.gz", out / "archive", filter="data")
         (out / "photos").mkdir()

@@ -2,7 +2,7 @@
 
 The cores in use are CPU time over wall time. Unlike the ratio, they hardly depend on a change of the machine's speed.
 
-usage: python -m benchmarks.speed.two_processes ARGUMENTS OF RUN      for example: workflows/weedon.toml --to fuse
+usage: python -m benchmarks.speed.two_processes ARGUMENTS OF RUN    for example: workflows/public/weedon.toml --to fuse
 """
 
 from __future__ import annotations

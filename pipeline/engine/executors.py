@@ -12,6 +12,7 @@ import platform
 import signal
 import sys
 import threading
+import time
 import uuid
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -19,7 +20,7 @@ from concurrent.futures import CancelledError, Future, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import contextmanager, suppress
 from functools import cache, partial
-from itertools import islice
+from itertools import chain, islice
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 from types import ModuleType, TracebackType
@@ -119,6 +120,14 @@ _MOST_WINDOWS_PROCESSES = 61
 _AHEAD = 4
 
 
+def can_fork() -> bool:
+    """A copy of this process would have the locked locks of other threads, and libraries of macOS do not survive it.
+
+    Only Python's threads count. Those of Arrow and of its allocator have their own handlers for a fork.
+    """
+    return sys.platform == "linux" and threading.active_count() == 1
+
+
 class ProcessExecutor:
     """Runs in several processes on this machine."""
 
@@ -131,9 +140,7 @@ class ProcessExecutor:
     def prepare(self, module: str) -> None:
         """As `Executor.prepare`. On Linux the workers then start as copies of this process, and import nothing."""
         import_quickly(module)
-        # A copy would have the locked locks of other threads, and libraries of macOS do not survive a fork.
-        # Only Python's threads count. Those of Arrow and of its allocator have their own handlers for a fork.
-        if self._pool is None and sys.platform == "linux" and threading.active_count() == 1:
+        if self._pool is None and can_fork():
             # The first task starts all workers. Ctrl-C waits until they can ignore it.
             blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
             try:
@@ -188,15 +195,76 @@ def _initialize_worker() -> None:
     # Ctrl-C reaches all processes; only the parent handles it.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    threading.Thread(target=_exit_with_parent, daemon=True).start()
+    threading.Thread(target=exit_with_parent, daemon=True).start()
 
 
-def _exit_with_parent() -> None:
+def exit_with_parent() -> None:
     """Ends this worker when its parent is killed, so that it does not disturb the next run."""
     parent = multiprocessing.parent_process()
     if parent is not None:
         parent.join()
         os._exit(1)
+
+
+# Within a step, new workers must import the program, which only a long step repays.
+_LONG_STEP_S = 10.0
+
+
+class GrowingExecutor:
+    """Runs on this machine, in as many processes as `offered_jobs` allows by then: other runs may free some cores."""
+
+    def __init__(self, offered_jobs: Callable[[], int]) -> None:
+        self._offered_jobs = offered_jobs
+        self._jobs = offered_jobs()
+        self._inner = local_executor(self._jobs)
+        self._open_maps = 0
+        self._changing = threading.Lock()
+
+    def prepare(self, module: str) -> None:
+        """As `Executor.prepare`."""
+        self._grow()
+        self._inner.prepare(module)
+
+    def map(self, function: Callable[[Item], Result], items: Iterable[Item]) -> Iterator[Result]:
+        """As `Executor.map`."""
+        source = iter(items)
+        for turn, first in enumerate(source):
+            if turn:
+                self._grow()
+            with self._keep_workers():
+                yield from self._inner.map(function, chain([first], self._take_until_offer(source)))
+
+    def _take_until_offer(self, source: Iterator[Item]) -> Iterator[Item]:
+        began = time.monotonic()
+        for item in source:
+            yield item
+            if self._offered_jobs() > self._jobs and time.monotonic() - began > _LONG_STEP_S:
+                return
+
+    @contextmanager
+    def _keep_workers(self) -> Iterator[None]:
+        with self._changing:
+            self._open_maps += 1
+        try:
+            yield
+        finally:
+            with self._changing:
+                self._open_maps -= 1
+
+    def _grow(self) -> None:
+        with self._changing:
+            if not self._open_maps and (jobs := self._offered_jobs()) > self._jobs:
+                self._inner.__exit__(None, None, None)
+                self._jobs = jobs
+                self._inner = local_executor(jobs)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self._inner.__exit__(kind, error, traceback)
 
 
 class DaskExecutor:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
@@ -15,7 +16,9 @@ import psutil
 
 from pipeline.engine.progress import pluralize, say
 
-_BYTES_PER_JOB = 1 << 30
+BYTES_PER_JOB = 1 << 30
+# More than a run has at once. When an error is reported, its threads may be gone.
+_THREADS_PER_CORE = 32
 _OWN_GROUPS, _GROUPS = Path("/proc/self/cgroup"), Path("/sys/fs/cgroup")
 _SAMPLE_S = 0.1
 
@@ -33,9 +36,20 @@ def usable_memory_bytes() -> int:
     return min([psutil.virtual_memory().available, *(limit for (limit,) in limits)])
 
 
+def is_near_process_limit() -> bool:
+    """Whether `ulimit -u` or the container leaves room for hardly more threads than there are."""
+    limits = [limit for (limit,) in (*_limits("", "pids.max"), *_limits("pids", "pids.max"))]
+    own = psutil.Process()
+    if sys.platform == "linux":
+        limits.append(own.rlimit(psutil.RLIMIT_NPROC)[0])
+    processes = (one.info for one in psutil.process_iter(["username", "num_threads"]))
+    threads = sum(one["num_threads"] or 0 for one in processes if one["username"] == own.username())
+    return any(0 <= limit < threads + _THREADS_PER_CORE * usable_cores() for limit in limits)
+
+
 def default_jobs() -> int:
     """One process per core, as far as each of them, and the main process, gets 1 GiB."""
-    return max(1, min(usable_cores(), usable_memory_bytes() // _BYTES_PER_JOB - 1))
+    return max(1, min(usable_cores(), usable_memory_bytes() // BYTES_PER_JOB - 1))
 
 
 def choose_jobs(asked: int | None) -> int:

@@ -24,6 +24,7 @@ Forecast = Callable[[float, float], float | None]
 
 INTERVAL_S = 5.0
 _BAR_INTERVAL_S = 0.2
+_WATCH_INTERVAL_S = 1.0
 
 
 def format_length(metres: float) -> str:
@@ -93,6 +94,19 @@ def send_messages(listener: Callable[[str], None]) -> Iterator[None]:
         _LISTENER.reset(before)
 
 
+_WATCHER: ContextVar[Callable[[dict[str, Any]], None] | None] = ContextVar("watcher", default=None)
+
+
+@contextmanager
+def send_progress(watcher: Callable[[dict[str, Any]], None]) -> Iterator[None]:
+    """During a `with` block, a function gets the progress in place of the stream; it is called from other threads."""
+    before = _WATCHER.set(watcher)
+    try:
+        yield
+    finally:
+        _WATCHER.reset(before)
+
+
 def say(text: str) -> None:
     """Gives the user a note or a warning: one line on stderr, unless `send_messages` takes it."""
     ProgressReporter().print_message(text)
@@ -113,6 +127,11 @@ class ProgressReporter:
             from rich.console import Console  # noqa: PLC0415
 
             self._console = Console(file=self._stream, highlight=False)
+
+    @property
+    def console(self) -> Any:
+        """That of rich, if the stream is a terminal; else None."""
+        return self._console
 
     @property
     def is_brief(self) -> bool:
@@ -164,6 +183,11 @@ class ProgressReporter:
 
     @contextmanager
     def _show(self, describe: Callable[[], dict[str, Any]]) -> Iterator[None]:
+        if watcher := _WATCHER.get():
+            watcher(describe())
+            with _repeat(_WATCH_INTERVAL_S, lambda: watcher(describe())):
+                yield
+            return
         if not self._console:
             with _repeat(INTERVAL_S, lambda: self.print_message(json.dumps(describe() | self._run))):
                 yield

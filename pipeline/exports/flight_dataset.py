@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -84,13 +84,14 @@ class FlightDataset:
         verdict: Judgement | None,
         errors: Assessment,
         photos: Collection[str] = (),
+        name: str | None = None,
     ) -> None:
         """Adds or replaces a flight, with the digests of its `photos`. The first one gives the dataset its CRS."""
         self.crs = self.crs or points.crs
         label, file = require(points.label), self._scratch / "points.parquet"
-        row = _describe_flight(points, verdict, errors) | {"key": key}
+        row = _describe_flight(points, verdict, errors) | {"key": key, "name": name}
         self._read_json(_name_item(label.flight_id))
-        tags = {_ROW_KEY: json.dumps(row), _PHOTOS_KEY: " ".join(sorted(_shorten_digests(photos)))}
+        tags = {_ROW_KEY: json.dumps(row), _PHOTOS_KEY: " ".join(sorted(shorten_digests(photos)))}
         self._upgrade_files()
         if not any(map(_SURELY_TEXT.fullmatch, [label.flight_id, *self.rows])):
             with PointsWriter(file, self.crs, points.bounds, _PARTITIONED, tags={_ROW_KEY: "{}"}):
@@ -113,17 +114,30 @@ class FlightDataset:
             for other, row in self.rows.items()
             if other not in spared
             and abs((row["first_time"] or 0) - time_ns) < _SAME_DAY_NS
-            and _has_automatic_id(row)
-            and set() < self._read_photos(row["file"]) < _shorten_digests(photos)
+            and has_automatic_id(row)
+            and set() < self.read_photos(other) < shorten_digests(photos)
         ]
         for other in outgrown:
-            self._read_json(_name_item(other))
-            self._folder.remove(_name_item(other))
-            self._folder.remove(self.rows.pop(other)["file"])
+            self.remove(other)
         return outgrown
 
-    def _read_photos(self, name: str) -> set[str]:
-        with open_file(self._folder.locate(name)) as stream:
+    def remove(self, flight_id: str) -> None:
+        """Deletes a flight. After the last one, the next gives the dataset its CRS."""
+        self._read_json(_name_item(flight_id))
+        self._folder.remove(_name_item(flight_id))
+        file = self.rows.pop(flight_id)["file"]
+        self._folder.remove(file)
+        self._earlier.discard(file)
+        if not self.rows:
+            for name in (_TEXT_PARTITION, _TABLE, _COLLECTION):
+                self._folder.remove(name)
+            self._earlier.clear()
+            self._listed = {}
+            self.crs = None
+
+    def read_photos(self, flight_id: str) -> set[str]:
+        """The shortened digests of a flight's photos; none if version 0.5 or an earlier one collected it."""
+        with open_file(self._folder.locate(self.rows[flight_id]["file"])) as stream:
             return set(pq.read_metadata(stream).metadata.get(_PHOTOS_KEY, b"").decode().split())
 
     def write_catalogue(self) -> None:
@@ -217,11 +231,13 @@ class FlightDataset:
         )  # fmt: skip
 
 
-def _shorten_digests(digests: Iterable[str]) -> set[str]:
+def shorten_digests(digests: Iterable[str]) -> set[str]:
+    """As a dataset stores them."""
     return {digest[:_DIGEST_LENGTH] for digest in digests}
 
 
-def _has_automatic_id(row: _Row) -> bool:
+def has_automatic_id(row: Mapping[str, Any]) -> bool:
+    """Whether a flight is named after its photos."""
     return any(row["flight_id"].endswith(f"-{photos['sha256'][:10]}") for photos in json.loads(row["inputs"])[:1])
 
 
@@ -243,15 +259,19 @@ def _add_columns(stored: pq.ParquetFile, file: Path) -> None:
             writer.write_table(pa.Table.from_arrays([*table.columns, *empty], schema=schema))
 
 
+def find_first_time_ns(points: PointDataset) -> int | None:
+    """Of the earliest exposure that gave a point."""
+    firsts = (pc.min(table["time"]).value for table in points.within(None, ["time"]))
+    return min(filter(None, firsts), default=None)
+
+
 def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: Assessment) -> _Row:
     label, judged = require(points.label), verdict_tags(verdict)
-
-    firsts = (pc.min(table["time"]).value for table in points.within(None, ["time"]))
     return {
         "flight_id": label.flight_id,
         "product": "dense" if points.is_dense else "points",
         "points": points.rows,
-        "first_time": min(filter(None, firsts), default=None),
+        "first_time": find_first_time_ns(points),
         "last_time": points.last_time_ns,
         "clock": require(points.label).clock,
         **acceptance_fields(verdict.acceptance if verdict else None),

@@ -8,7 +8,8 @@ from contextlib import suppress
 from glob import escape
 from pathlib import Path
 
-from pipeline.engine.errors import EpiTransferError
+from pipeline.engine.errors import EpiTransferError, InputError
+from pipeline.engine.progress import list_first
 from pipeline.readers._folder_walk import EntryKind, walk_folder, without_doubles
 from pipeline.readers._image_kinds import ImageKind, find_image_kind
 from pipeline.readers.files import (
@@ -27,7 +28,17 @@ from pipeline.readers.logs import dji_csv, dji_record
 from pipeline.readers.photos.calibration_files import parse_kalibr_cameras
 from pipeline.readers.photos.camera_intrinsics import read_calibration
 from pipeline.readers.photos.photo_records import read_photo
+from pipeline.readers.text.control_points import load_control_points
 
+SOURCE_KEYS = ("photos", "videos", "bags")
+SECTION_OF_INPUT = {
+    **dict.fromkeys((*SOURCE_KEYS, "logs", "camera", "masks", "panel"), "ingest"),
+    "control_points": "refine",
+    "reference": "refine",
+    "lidar": "score",
+    "depth_images": "score",
+}
+_MOST_NAMED = 10
 # What a file is, if no setting takes it.
 _OTHER, _OWN, _COPY, _RASTER = "", "exports of EpiTransfer", "second copies of photos", "rasters beside LiDAR tiles"
 # A web map and a dataset name the program in these files.
@@ -35,13 +46,29 @@ _INDEX_FILES = ("index.html", "collection.json")
 _IMAGE_KEYS = {ImageKind.PHOTO: "photos", ImageKind.HEIGHTS: _RASTER, ImageKind.MAP: _OTHER, ImageKind.EXPORT: _OWN}
 
 
+def find_flight_inputs(folder: Path) -> tuple[dict[str, list[str]], list[str]]:
+    """The values by the key of a workflow, and notes on the other files; raises an InputError without images."""
+    named, unused = find_inputs(folder)
+    if not named.keys() & SOURCE_KEYS:
+        raise InputError(
+            "E-INIT-02", "the folder has no photos, no bag with images, and no video", where=str(folder),
+            hint="copy the files of the flight into it",
+        )  # fmt: skip
+    notes = [
+        f"not in the workflow{f', as {kind}' if kind else ''}: {list_first(paths, _MOST_NAMED)}"
+        for kind, paths in unused.items()
+    ]
+    return named, notes
+
+
 def find_inputs(folder: Path) -> tuple[dict[str, list[str]], dict[str, list[Path]]]:
     """The values by the key of a workflow, and the files that are left out by what they are."""
     found = defaultdict(list)
     for path in _list_files(folder) if folder.is_dir() else ():
         found[_find_key(path)].append(path.relative_to(folder))
-    if len(found["camera"]) > 1:
-        found[_OTHER] += found.pop("camera")
+    for key in ("camera", "control_points"):
+        if len(found[key]) > 1:
+            found[_OTHER] += found.pop(key)
     found["lidar"] = found["lidar"] or found.pop(_RASTER, [])
     # One picture by itself is a logo or a map.
     counts = Counter(path.parent for path in found["photos"])
@@ -161,7 +188,10 @@ def _find_log_key(path: Path) -> str:
         topics = [camera.topic for camera in parse_kalibr_cameras(read_source(str(path)))]
         read_calibration(str(path), *topics[:1])
         return _OWN if b"as EpiTransfer refined it" in head else "camera"
-    # Another table may be anything, such as control points or the truth. Only its user can say that it places photos.
     if name.endswith((".csv", ".txt")) and not name.endswith("geo.txt"):
-        return "logs" if any(reader.is_format(head, name) for reader in (dji_csv, dji_record)) else _OTHER
+        if any(reader.is_format(head, name) for reader in (dji_csv, dji_record)):
+            return "logs"
+        # Another table may be anything, such as the truth. Only its user can say that it places photos.
+        load_control_points(str(path))
+        return "control_points"
     return "logs" if is_known_format(str(path)) else _OTHER

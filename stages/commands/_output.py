@@ -20,14 +20,18 @@ _ANSWER_IS_RESULT = ("inspect", "ingest", "refine", "volume")
 
 
 class _Pipe(io.FileIO):
-    """Discards what nobody reads any more, as after `| head`. So a command ends its work, with its own exit code."""
+    """Discards what nobody reads any more, as after `| head` or a closed terminal. So a command ends its work."""
+
+    def __init__(self, descriptor: int) -> None:
+        super().__init__(descriptor, "w", closefd=False)
+        # Windows calls a closed pipe an invalid argument. On a disk, EIO is a real error.
+        self._closed_codes = {errno.EPIPE, errno.ECONNRESET, errno.EINVAL, *([errno.EIO] if self.isatty() else [])}
 
     def write(self, data: Any) -> int:
         try:
             return super().write(data)
         except OSError as error:
-            # Windows calls a closed pipe an invalid argument.
-            if error.errno not in (errno.EPIPE, errno.ECONNRESET, errno.EINVAL):
+            if error.errno not in self._closed_codes:
                 raise
             return len(data)
 
@@ -46,9 +50,10 @@ def _protect(stream: Any) -> Any:
     # On Windows, files and pipes have a code page that lacks most letters. Elsewhere, a file name may be no UTF-8.
     if stream.encoding != "utf-8" or stream.errors == "strict":
         stream.reconfigure(errors="backslashreplace")
-    if stream.isatty() or stream not in (sys.__stdout__, sys.__stderr__):
+    # The console of Windows is no plain file.
+    if (sys.platform == "win32" and stream.isatty()) or stream not in (sys.__stdout__, sys.__stderr__):
         return stream
-    pipe = io.BufferedWriter(_Pipe(stream.fileno(), "w", closefd=False))
+    pipe = io.BufferedWriter(_Pipe(stream.fileno()))
     return io.TextIOWrapper(pipe, stream.encoding, stream.errors, line_buffering=True)
 
 

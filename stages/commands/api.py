@@ -7,7 +7,7 @@ import os
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -104,6 +104,35 @@ def run(
     if exports:
         _warn_of_verdict(judgement)
     return open_run(out)
+
+
+def season(
+    folder: Location,
+    *,
+    flight: str | None = None,
+    dataset: Location | None = None,
+    sites: bool = True,
+    settings: Mapping[str, Any] | None = None,
+    jobs: int | None = None,
+    scheduler: str | None = None,
+    progress: bool = False,
+    strict: bool = True,
+) -> pa.Table:
+    """Maps all cards of a folder, like `epitransfer season`, and returns the rows of its `flights.csv`.
+
+    If a flight fails, the others are finished first. With `strict`, a `TooManyFailuresError` is raised then.
+    """
+    # Slow, and no other function needs them.
+    from stages.commands._season.layout import Season, SeasonOptions  # noqa: PLC0415
+    from stages.commands._season.steps import map_season  # noqa: PLC0415
+
+    overrides = [("Python", _sections(settings or {}))]
+    options = SeasonOptions(flight, _plain(dataset), sites, overrides, scheduler)
+    work = partial(map_season, Season(_path(folder), options), _jobs(jobs))
+    result = call_in_child(work, _listener(progress=progress))
+    if strict:
+        result.raise_failures()
+    return pa.Table.from_pylist([asdict(one) for one in result.flights])
 
 
 def open_run(folder: Location) -> Run:

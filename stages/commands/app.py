@@ -48,6 +48,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "report": ("stages.commands.run", "report", "Write an HTML page with results, accuracy and warnings."),
     "export": ("stages.commands.export", "command", "Export points, orthomosaic, DSM, DTM, mesh and more."),
     "collect": ("stages.commands.collect", "command", "Join the points of many flights into one dataset."),
+    "season": ("stages.commands.season", "command", "Map many flights side by side, into one dataset."),
     "volume": ("stages.commands.volume", "command", "Measure volumes of piles and pits, with errors."),
     "compare": ("stages.commands.compare", "command", "Show what changed between two flights."),
     "sites": ("stages.commands.sites", "command", "Write the web maps of several flights, and a list of them."),
@@ -68,7 +69,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
 _GROUPS = {
     "Start here": ("inspect", "run"),
     "Use a map": ("status", "export", "volume", "compare", "marks"),
-    "Make, and many flights": ("init", "configure", "collect", "sites"),
+    "Make, and many flights": ("season", "init", "configure", "collect", "sites"),
     "Set up and look up": ("doctor", "example", "config", "schema", "grids", "models", "dji-keys"),
 }
 _HELP = {"help_option_names": ["-h", "--help"]}
@@ -260,6 +261,7 @@ _MESSAGE_PATTERNS = (
     (errno.EFBIG, re.compile(r"File too large")),
     (errno.ENOMEM, OUT_OF_MEMORY),
 )
+_NO_THREAD = re.compile(r"can't start new thread|Resource temporarily unavailable|pthread_create|thread creation")
 
 
 def environment_error(error: BaseException) -> EpiTransferError | None:
@@ -279,6 +281,11 @@ def environment_error(error: BaseException) -> EpiTransferError | None:
         )  # fmt: skip
     if isinstance(error, RuntimeError) and "home directory" in str(error):
         return ResourceError("E-RES-08", "this user has no home folder", hint="set the variable HOME to a folder")
+    if _is_process_limit(error):
+        return ResourceError(
+            "E-RES-09", "the system allows no more processes or threads", found=str(error),
+            hint="raise the limit (ulimit -u, or that of the container), or use fewer --jobs",
+        )  # fmt: skip
     if isinstance(error, MemoryError):
         code = errno.ENOMEM
     if code not in _OS_ERRORS:
@@ -290,6 +297,13 @@ def environment_error(error: BaseException) -> EpiTransferError | None:
     if code == errno.ENOSPC and not where:
         where = _describe_free_space()
     return ResourceError(name, message, where=str(where or ""), found=str(error), hint=hint)
+
+
+def _is_process_limit(error: BaseException) -> bool:
+    """A thread also fails to start if the memory is full, so the limit must be near."""
+    from pipeline.engine.machine import is_near_process_limit  # noqa: PLC0415 - `--help` does not need it
+
+    return bool(_NO_THREAD.search(str(error))) and is_near_process_limit()
 
 
 def _describe_free_space() -> str:

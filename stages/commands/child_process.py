@@ -67,7 +67,8 @@ def _stop(child: subprocess.Popen[str]) -> None:
     child.kill()
 
 
-def _answer(call: Path, answer: Path) -> None:
+def call_as_child(function: Callable[[], Result]) -> Result | EpiTransferError:
+    """In a process that only serves its parent: the result of a function, or its error."""
     limit_threads()
     # The caller handles Ctrl-C. Its request to stop unwinds the stack, which removes unfinished files.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -76,14 +77,21 @@ def _answer(call: Path, answer: Path) -> None:
         # A restarted notebook must not find its run folder locked. Elsewhere, the next message fails.
         ctypes.CDLL(None).prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGKILL)
     try:
-        outcome = pickle.loads(call.read_bytes())()  # noqa: S301 - as above
+        return function()
     except EpiTransferError as error:
-        outcome = error
+        return error
     except Exception as error:  # noqa: BLE001 - raised again in the caller's process
-        outcome = environment_error(error) or EpiTransferError(
+        return environment_error(error) or EpiTransferError(
             "E-BUG", "this is a bug; please report it with the run's manifest.json", found=traceback.format_exc()
         )
-    answer.write_bytes(pickle.dumps(outcome))
+
+
+def _answer(call: Path, answer: Path) -> None:
+    def load_and_call() -> object:
+        function = pickle.loads(call.read_bytes())  # noqa: S301 - as above
+        return function()
+
+    answer.write_bytes(pickle.dumps(call_as_child(load_and_call)))
 
 
 if __name__ == "__main__":

@@ -178,6 +178,12 @@ def check_exports(folder: RunFolder, configuration: Configuration) -> list[Expor
     return requests
 
 
+def check_export_formats(folder: RunFolder, configuration: Configuration) -> None:
+    """What `check_exports` can tell without the place of the files."""
+    for request in _list_requests(folder, configuration):
+        request.format.check_installed()
+
+
 def _list_requests(folder: RunFolder, configuration: Configuration) -> list[ExportRequest]:
     config = configuration.sections["export"]
     is_local = config.folder and "://" not in config.folder

@@ -15,19 +15,12 @@ import typer
 
 from pipeline.engine._workflow_hints import format_workflow_line, format_workflow_paths
 from pipeline.engine.errors import InputError, quote
-from pipeline.engine.progress import list_first, say
+from pipeline.engine.progress import say
 from pipeline.readers.files import IMAGE_SUFFIXES, RASTER_SUFFIXES, TILE_SUFFIXES, as_list, find_files, is_url
-from stages.commands._folder_inputs import find_inputs
+from stages.commands._folder_inputs import SECTION_OF_INPUT, find_flight_inputs, find_inputs
 from stages.runs.workflow import resolve_workflow
 
 _WORKFLOW, _MAKEFILE = "flight.toml", "Makefile"
-_MOST_NAMED = 10
-_SECTIONS = {
-    **dict.fromkeys(("photos", "videos", "logs", "bags", "camera", "masks", "panel"), "ingest"),
-    "reference": "refine",
-    "lidar": "score",
-    "depth_images": "score",
-}
 _SUFFIXES = {"photos": IMAGE_SUFFIXES, "lidar": (*TILE_SUFFIXES, *RASTER_SUFFIXES)}
 _ACCEPT = """
 # What a delivery needs. A map that fails gets its report but no files, and `make` fails.
@@ -73,14 +66,20 @@ def _list_new_lines(workflow: Path) -> Iterator[str]:
     """For each kind of input with new files, the whole new line of its setting."""
     sections = resolve_workflow(workflow).overrides
     folder = workflow.parent.resolve()
-    named = {key: as_list(sections.get(section, {}).get(key)) for key, section in _SECTIONS.items()}
+    named = {key: as_list(sections.get(section, {}).get(key)) for key, section in SECTION_OF_INPUT.items()}
     known = _list_files(name for names in named.values() for name in names)
     for key, names in find_inputs(folder)[0].items():
         paths = [str(folder / name) for name in names]
         new = [path for path in paths if _list_files([path], _SUFFIXES.get(key, ("",))) - known]
         if new:
-            kept = [old for old in named[key] if key != "camera" and not any(map(Path(old).is_relative_to, new))]
-            yield format_workflow_line(workflow, _SECTIONS[key], key, format_workflow_paths(workflow, kept + new))
+            kept = [
+                old
+                for old in named[key]
+                if key not in ("camera", "control_points") and not any(map(Path(old).is_relative_to, new))
+            ]
+            yield format_workflow_line(
+                workflow, SECTION_OF_INPUT[key], key, format_workflow_paths(workflow, kept + new)
+            )
 
 
 def _list_files(names: Iterable[str], suffixes: Sequence[str] = ("",)) -> set[str]:
@@ -93,16 +92,11 @@ def _list_files(names: Iterable[str], suffixes: Sequence[str] = ("",)) -> set[st
 
 def _find_inputs(folder: Path) -> dict[str, list[str]]:
     """By the key of a workflow. Says what it has found, and what it leaves out."""
-    named, unused = find_inputs(folder)
-    if not named.keys() & {"photos", "bags", "videos"}:
-        raise InputError(
-            "E-INIT-02", "the folder has no photos, no bag with images, and no video", where=str(folder),
-            hint="copy the files of the flight into it",
-        )  # fmt: skip
+    named, notes = find_flight_inputs(folder)
     for key, names in named.items():
         typer.echo(f"{key}: {', '.join(names)}")
-    for kind, paths in unused.items():
-        say(f"note: not in the workflow{f', as {kind}' if kind else ''}: {list_first(paths, _MOST_NAMED)}")
+    for note in notes:
+        say(f"note: {note}")
     return named
 
 
@@ -111,12 +105,13 @@ def _compose_workflow(inputs: Mapping[str, list[str]]) -> Iterator[str]:
         key: f"{key} = {json.dumps(some if some[1:] else some[0], ensure_ascii=False)}" for key, some in inputs.items()
     }
     lidar = lines.pop("lidar", "")
+    control_points = lines.pop("control_points", "")
     yield "# Each section is one stage. `epitransfer config` lists their settings."
     yield "[ingest]"
     yield from lines.values()
     if "logs" in inputs:
         yield _MOUNT
-    yield from ("[pair]", "[match]", "[refine]", "[depth]", "[fuse]", "# [dense]")
+    yield from filter(None, ("[pair]", "[match]", "[refine]", control_points, "[depth]", "[fuse]", "# [dense]"))
     if lidar:
         yield from ("[score]", lidar)
     yield "[report]"

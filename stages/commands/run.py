@@ -105,7 +105,7 @@ def run(
     """Runs every stage that has a section in the workflow and is not up to date."""
     folder = RunFolder(out)
     records, exports = run_workflow(
-        folder, workflow, named_inputs(photos, logs, bags, videos, camera), _command_line(set_, device),
+        folder, workflow, named_inputs(photos, logs, bags, videos, camera), parse_command_line(set_, device),
         lidar=lidar, dense=dense, first=first, last=last, jobs=choose_jobs(jobs), scheduler=scheduler,
         strict=strict, reference=reference,
     )  # fmt: skip
@@ -169,10 +169,11 @@ def run_workflow(
     scheduler: str | None,
     strict: bool = False,
     reference: str | None = None,
+    offered_jobs: Callable[[], int] | None = None,
 ) -> tuple[dict[str, Any], list[Export]]:
     """Runs a workflow file, the default workflow for `sources`, or the stored one; returns records and exports.
 
-    With `strict`, an unusable map is not exported.
+    With `strict`, an unusable map is not exported. `offered_jobs` is that of `GrowingExecutor`.
     """
     base = _base_layer(workflow, sources, folder)
     by_hand = list(overrides)
@@ -200,7 +201,7 @@ def run_workflow(
     done: dict[Path, Export] = {}
     records = run_stages(
         folder, configuration, names, jobs=jobs, scheduler=scheduler, forced=first, preflight=preflight,
-        products=[one.product for one in requests],
+        products=[one.product for one in requests], offered_jobs=offered_jobs,
         add_exports=partial(add_exports, requests, done, strict=strict) if requests else None,
     )  # fmt: skip
     return records, [done[one.to] for one in requests if one.to in done]
@@ -227,7 +228,7 @@ def configure(
     set_: Overrides = None,
 ) -> None:
     """Stores a workflow in a run folder, for the commands of the stages; runs nothing."""
-    configuration = resolve_workflow(workflow, _command_line(set_))
+    configuration = resolve_workflow(workflow, parse_command_line(set_))
     folder = RunFolder(run)
     with folder.lock():
         store_configuration(folder, configuration)
@@ -243,7 +244,8 @@ def named_inputs(photos: Photos, logs: Logs, bags: Bags, videos: Videos, camera:
     return {key: value for key, value in options.items() if value}
 
 
-def _command_line(set_: list[str] | None, device: str | None = None) -> list[tuple[str, Sections]]:
+def parse_command_line(set_: list[str] | None, device: str | None = None) -> list[tuple[str, Sections]]:
+    """The layers of `--set` and `--device`."""
     chosen: Sections = {} if device is None else {"match": {"device": device}}
     return [("command line", parse_overrides(set_ or [], CONFIG_MODELS)), ("command line", chosen)]
 
@@ -309,7 +311,7 @@ def ingest(
     folder = RunFolder(run)
     given = named_inputs(photos, logs, bags, videos, camera)
     named = "command line", absolute_paths({"ingest": given}, CONFIG_MODELS, Path.cwd())
-    by_hand = [named, *_command_line(set_)]
+    by_hand = [named, *parse_command_line(set_)]
     if workflow is not None:
         configuration = resolve_workflow(workflow, by_hand)
     elif folder.workflow or not given:
@@ -328,7 +330,7 @@ def match(
     as_json: AsJson = False,
 ) -> None:
     """Runs match with the configuration stored in the run folder."""
-    configuration = _resolve_stored("match", run, _command_line(set_, device))
+    configuration = _resolve_stored("match", run, parse_command_line(set_, device))
     _run_stage("match", RunFolder(run), configuration, jobs, scheduler, as_json=as_json)
 
 
@@ -337,7 +339,7 @@ def _stage_command(name: str) -> Callable[..., None]:
         run: Run, set_: Overrides = None, jobs: Jobs = None, scheduler: Scheduler = None, as_json: AsJson = False
     ) -> None:
         _run_stage(
-            name, RunFolder(run), _resolve_stored(name, run, _command_line(set_)), jobs, scheduler, as_json=as_json
+            name, RunFolder(run), _resolve_stored(name, run, parse_command_line(set_)), jobs, scheduler, as_json=as_json
         )
 
     command.__doc__ = f"Runs {name} with the configuration stored in the run folder."

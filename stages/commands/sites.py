@@ -34,14 +34,15 @@ def command(
     if len(places) < len({run.resolve() for run in runs}):
         raise typer.BadParameter("two runs have the same name; give each its own --to", param_hint="RUN")
     try:
-        run_checks(*(partial(_write_site, run, place, choose_jobs(jobs)) for place, run in places.items()))
+        run_checks(*(partial(write_site, run, place, choose_jobs(jobs)) for place, run in places.items()))
     finally:
         # Also if one flight failed.
         if page := write_list(to):
             typer.echo(f"{page}: the list of the flights")
 
 
-def _write_site(run: Path, place: Path, jobs: int) -> None:
+def write_site(run: Path, place: Path, jobs: int) -> None:
+    """Writes the web map of one run, with the area of its workflow, unless it is up to date."""
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - as above
 
     folder = RunFolder(run)

@@ -17,10 +17,12 @@ __all__ = [
     "Camera", "CameraPose", "EmptyResultError", "EpiTransferError", "InputError", "MissingDependencyError",
     "MissingInformationError", "PairDepthMap", "PairDepths", "ResourceError", "Run", "StaleResultWarning",
     "TooManyFailuresError", "UnusableMapError", "UsageError", "Verdict", "VerdictWarning", "depth_from_pair",
-    "depth_map_from_pair", "open_run", "run",
+    "depth_map_from_pair", "open_run", "run", "season",
 ]  # fmt: skip
 _HOMES = {
-    **dict.fromkeys(("Run", "StaleResultWarning", "VerdictWarning", "open_run", "run"), "stages.commands.api"),
+    **dict.fromkeys(
+        ("Run", "StaleResultWarning", "VerdictWarning", "open_run", "run", "season"), "stages.commands.api"
+    ),
     "Verdict": "pipeline.engine.verdict",
     **dict.fromkeys(("Camera", "CameraPose", "PairDepths", "depth_from_pair"), "pipeline.depth.pair_depth"),
     **dict.fromkeys(("PairDepthMap", "depth_map_from_pair"), "pipeline.stereo.pair_map"),
@@ -43,7 +45,7 @@ if TYPE_CHECKING:
     from pipeline.geometry.cameras import Camera
     from pipeline.geometry.poses import CameraPose
     from pipeline.stereo.pair_map import PairDepthMap, depth_map_from_pair
-    from stages.commands.api import Run, StaleResultWarning, VerdictWarning, open_run, run
+    from stages.commands.api import Run, StaleResultWarning, VerdictWarning, open_run, run, season
 
     __version__: str
 else:

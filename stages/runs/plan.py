@@ -14,7 +14,14 @@ from typing import Any
 from pipeline.engine.config import Configuration
 from pipeline.engine.errors import EpiTransferError, ResourceError, UsageError
 from pipeline.engine.estimates import RunForecast, Workload, list_export_steps
-from pipeline.engine.executors import DaskExecutor, Executor, SerialExecutor, import_quickly, local_executor
+from pipeline.engine.executors import (
+    DaskExecutor,
+    Executor,
+    GrowingExecutor,
+    SerialExecutor,
+    import_quickly,
+    local_executor,
+)
 from pipeline.engine.export_settings import OWN_PRODUCT, Product, ProductOptions
 from pipeline.engine.lineage import find_outdated
 from pipeline.engine.manifests import MISSING, PRODUCTS
@@ -328,24 +335,33 @@ class RunPlan:
 
 
 @contextmanager
-def open_executor(run: Path, jobs: int, address: str | None) -> Iterator[tuple[Executor, Scheduler]]:
+def open_executor(
+    run: Path, jobs: int, address: str | None, offered_jobs: Callable[[], int] | None = None
+) -> Iterator[tuple[Executor, Scheduler]]:
     """The workers for `--jobs` or `--scheduler`, and the scheduler of the tasks that share them."""
+    local = GrowingExecutor(offered_jobs) if offered_jobs else local_executor(jobs)
     with (
         Scheduler(is_parallel=jobs > 1 or address is not None) as scheduler,
-        DaskExecutor(address, run) if address else local_executor(jobs) as executor,
+        DaskExecutor(address, run) if address else local as executor,
     ):
         yield executor, scheduler
 
 
 @contextmanager
 def lock_run(
-    folder: RunFolder, configuration: Configuration, jobs: int, address: str | None, *, is_brief: bool = False
+    folder: RunFolder,
+    configuration: Configuration,
+    jobs: int,
+    address: str | None,
+    *,
+    is_brief: bool = False,
+    offered_jobs: Callable[[], int] | None = None,
 ) -> Iterator[RunPlan]:
     """An empty plan for a run folder, which stays locked during the `with` block."""
     with (
         folder.lock(is_brief=is_brief),
         temporary_folder(folder.root / STATE_FOLDER) as scratch,
-        open_executor(folder.root, jobs, address) as (executor, scheduler),
+        open_executor(folder.root, jobs, address, offered_jobs) as (executor, scheduler),
     ):
         plan = RunPlan(folder, configuration, executor, scheduler, scratch)
         plan.is_locked = True

@@ -253,19 +253,22 @@ def run_stages(
     products: Sequence[str] = (),
     add_exports: Callable[[RunPlan], None] | None = None,
     is_brief: bool = False,
+    offered_jobs: Callable[[], int] | None = None,
 ) -> dict[str, Any]:
     """Runs stages that are not up to date, and `forced`; returns the record of each stage.
 
     `preflight` gets the facts of ingest, to check what follows the stages before the long ones start.
     `add_exports` adds tasks that run beside the stages. The remaining time includes the export of `products`.
-    `is_brief` is that of `RunFolder.lock`.
+    `is_brief` is that of `RunFolder.lock`, and `offered_jobs` that of `GrowingExecutor`.
     """
     names = _with_placing_stages(folder, configuration, names)
     _check_before_changes(folder, configuration, names, forced)
     check = partial(_check_later_stages, folder, configuration, names, preflight)
 
     def before(name: str) -> None:
-        plan.forecast.workload = Workload(_count_photos(folder, configuration, name), jobs=jobs)
+        plan.forecast.workload = Workload(
+            _count_photos(folder, configuration, name), jobs=offered_jobs() if offered_jobs else jobs
+        )
 
     last_reader = next((name for name in reversed(_READ_WORKING_COPIES) if name in names), None)
 
@@ -275,7 +278,7 @@ def run_stages(
         if name == "ingest":
             check(plan.records[name]["facts"])
 
-    with lock_run(folder, configuration, jobs, scheduler, is_brief=is_brief) as plan:
+    with lock_run(folder, configuration, jobs, scheduler, is_brief=is_brief, offered_jobs=offered_jobs) as plan:
         stored = folder.workflow
         store_configuration(folder, configuration)
         if "ingest" not in names and (ingested := folder.stage_record("ingest")):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -31,7 +30,8 @@ def project(tmp_path: Path) -> Path:
     program.parent.mkdir(parents=True)
     program.write_text('#!/bin/sh\nprintf "%s\\0" "$@" > given\n')
     program.chmod(0o755)
-    for name in ("pyproject.toml", "constraints.txt", ".venv/.core"):
+    (tmp_path / "workflows").mkdir()
+    for name in ("pyproject.toml", "constraints.txt", "workflows/season.mk", ".venv/.core"):
         (tmp_path / name).touch()
     return tmp_path
 
@@ -76,43 +76,17 @@ def test_no_rule_deletes_a_run_of_the_user(project: Path, words: list[str]) -> N
     assert ("runs/room is not empty" in done.stderr) == (words != ["clean"])
 
 
-def test_a_season_replaces_only_the_table_that_it_wrote(project: Path) -> None:
-    season, mine = project / "season", {"flights.csv": "logbook", "season.toml": "[ingest]"}
-    (season / "cards" / "may").mkdir(parents=True)
-    for name, text in mine.items():
-        (season / name).write_text(text)
-
-    def make_season() -> list[str]:
-        path = f"PATH={project / '.venv' / 'bin'}:/usr/bin:/bin"
-        done = make(season, "-B", "-f", str(PROJECT / "workflows" / "season.mk"), path)
-        assert done.returncode == 0, done.stderr
-        assert {name: (season / name).read_text() for name in mine} == mine
-        return [file.name for file in season.glob("*.csv") if file.name not in mine]
-
-    assert make_season() == ["flights-2.csv"]
-    (season / "cards" / "june").mkdir()
-    assert make_season() == ["flights-2.csv"]
-    table = (season / "flights-2.csv").read_text()
-    assert "june" in table
-    mine["flights-2.csv"] = f"{table}a remark"
-    (season / "flights-2.csv").write_text(mine["flights-2.csv"])
-    assert make_season() == ["flights-3.csv"]
-
-
-def test_flights_of_a_season_run_at_the_same_time(project: Path) -> None:
-    """Each `run` waits until all have begun."""
-    names = ["april", "june", "may"]
-    for name in names:
-        (project / "cards" / name).mkdir(parents=True)
-    (project / ".venv/bin/epitransfer").write_text(
-        '#!/bin/sh\ncase $1 in\nrun) mkdir "runs/$FLIGHT"; until test $(ls runs | wc -l) = 3; do sleep 0.01; done;;\n'
-        'status) echo "Verdict: good.";;\ncollect) echo "$@" > "$FLIGHT.collected";;\nesac\n'
-    )
+@pytest.mark.parametrize("name", NAMES[:-1])
+def test_the_makefile_of_a_season_passes_its_variables_on(project: Path, name: str) -> None:
     words = "-f", str(PROJECT / "workflows" / "season.mk"), f"PATH={project / '.venv' / 'bin'}:/usr/bin:/bin"
-    with ThreadPoolExecutor(len(names)) as pool:
-        calls = list(pool.map(lambda name: make(project, *words, f"FLIGHT={name}"), names))
-    assert [(call.returncode, call.stderr) for call in calls] == [(0, "")] * 3
-    for name in names:
-        assert (project / f"{name}.collected").read_text() == f"collect runs/{name} --to dataset\n"
-    (table,) = project.glob("*.csv")
-    assert table.read_text().count(",good,") == 3
+    done = make(project, *words, f"FLIGHT={name}", "DATASET=s3://a/b", "SITES=no", "OPTIONS=--jobs 2")
+    assert done.returncode == 0, done.stderr
+    given = (project / "given").read_text().split("\0")[:-1]
+    assert given == ["season", ".", "--flight", name, "--dataset", "s3://a/b", "--no-sites", "--jobs", "2"]
+
+
+def test_a_public_flight_is_found_by_its_earlier_path(project: Path) -> None:
+    shutil.copytree(PROJECT / "workflows", project / "workflows", dirs_exist_ok=True)
+    (project / ".venv/.core").touch()
+    assert make(project, "run", "WORKFLOW=workflows/weedon.toml").returncode == 0
+    assert (project / "given").read_text().endswith("runs/weedon\0--\0workflows/public/weedon.toml\0")

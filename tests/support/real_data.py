@@ -81,7 +81,7 @@ def main() -> None:
             download(real_sets(), data)
     except subprocess.CalledProcessError as error:
         sys.exit(f"{error.stderr.decode(errors='replace')}The download stopped. `make test-data` continues it.")
-    # The files in workflows/ know only the folder in the clone.
+    # The files in workflows/public know only the folder in the clone.
     if not os.path.lexists(PROJECT / _DOWNLOADS):
         (PROJECT / _DOWNLOADS).symlink_to(data.parent.resolve())
     sys.stdout.write(f"the real data is in {data}\n")

@@ -9,7 +9,7 @@ import tomllib
 import numpy as np
 import pytest
 
-from pipeline.engine._acceptance import AcceptConfig
+from pipeline.engine._accept_limits import AcceptConfig
 from tests.support.flights import epitransfer, tree
 
 
@@ -26,10 +26,12 @@ def project(small_flight, tmp_path):
 def test_init_names_what_it_finds_and_replaces_nothing(project, small_flight):
     shutil.copytree(small_flight / "lidar", project / "tiles 2020")
     shutil.copy(next(small_flight.rglob("*.BIN")), project / "a.BIN")
+    shutil.copy(small_flight / "gcp_list.txt", project / "targets.txt")
     (project / "notes.txt").write_text("windy")
     assert "not in the workflow: notes.txt" in epitransfer("init", project).stderr
     workflow = tomllib.loads((project / "flight.toml").read_text())
     assert workflow["ingest"] == {"photos": "photos", "logs": "a.BIN", "camera": "camera.yaml"}
+    assert workflow["refine"] == {"control_points": "targets.txt"}
     assert workflow["score"] == {"lidar": "tiles 2020"}
     assert "names all inputs" in epitransfer("init", project).stdout
     shutil.copy(project / "a.BIN", project / "b.BIN")

@@ -19,7 +19,6 @@ _OF_OUR_MAKEFILES = (
     "SITES",
     "FLIGHT",
     "DATASET",
-    "FIRST_WORKFLOW",
 )
 
 

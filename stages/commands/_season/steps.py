@@ -1,0 +1,162 @@
+"""A whole season, from its checks to its table."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from multiprocessing.connection import wait
+from pathlib import Path
+
+from filelock import FileLock
+
+from pipeline.engine.config import Configuration, Sections, load_workflow
+from pipeline.engine.errors import EpiTransferError, MissingDependencyError, TooManyFailuresError, run_checks
+from pipeline.engine.executors import DaskExecutor, import_quickly
+from pipeline.engine.extras import EXTRAS, install_command
+from pipeline.engine.progress import list_first, pluralize, say
+from pipeline.engine.run_folder import RunFolder
+from pipeline.report.web_list import write_list
+from stages.commands._folder_inputs import SOURCE_KEYS
+from stages.commands._season.board import Board
+from stages.commands._season.cards import Card, Outcome, list_names, open_card
+from stages.commands._season.dataset import Collection, check_place, update_dataset
+from stages.commands._season.layout import Season
+from stages.commands._season.processes import Call
+from stages.commands._season.schedule import Schedule
+from stages.commands._season.table import SeasonFlight, list_flights, write_table
+from stages.commands.export import check_export_formats
+from stages.commands.export_requests import check_destination
+from stages.commands.workers import load_kernels
+from stages.runs.registry import CONFIG_MODELS, STAGES
+from stages.runs.workflow import check_sections, resolve_workflow, select_stages
+
+
+@dataclass(frozen=True, slots=True)
+class SeasonResult:
+    """What a call has left."""
+
+    flights: Sequence[SeasonFlight]
+    table: Path
+    collection: Collection
+    failed: Sequence[str]  # the cards of this call that are not delivered, or not in the dataset
+
+    def raise_failures(self) -> None:
+        """Raises an error with exit code 8 if there are any."""
+        if self.failed:
+            raise TooManyFailuresError(
+                "E-SEASON-02", f"{pluralize(len(self.failed), 'flight')} failed; the others are done",
+                where=str(self.table), found=list_first(self.failed),
+                hint="the column `problem` has the cause of each; the same command continues",
+            )  # fmt: skip
+
+
+def map_season(season: Season, jobs: int) -> SeasonResult:
+    """Maps all cards that are not up to date. A flight that fails stops no other."""
+    names = list_names(season)
+    season.write_first_workflow()
+    cards = [open_card(season, name) for name in names if season.options.flight in (None, name)]
+    season.state.mkdir(parents=True, exist_ok=True)
+    stages = _check_before_flights(season, cards)
+    _prepare_flights(stages, jobs)
+    with Board(len(cards)) as board:
+        outcomes = Schedule(season, cards, jobs).run(board)
+    # Another call may end at the same time.
+    with FileLock(season.runs / ".flights.lock", fallback_to_soft=False):
+        collection = _collect(season, outcomes, names)
+        flights = list_flights(season, names, outcomes, collection)
+        table = write_table(season, flights)
+        if season.options.has_sites:
+            write_list(season.deliveries)
+    failed = sorted({*collection.refused, *(name for name, outcome in outcomes.items() if outcome.exit_code)})
+    return SeasonResult(flights, table, collection, failed)
+
+
+def outlive_terminal() -> None:
+    """Ignores the signal that a closing terminal sends. The processes of the flights inherit that."""
+    # Windows has no such signal, and only the main thread may set one.
+    with suppress(AttributeError, ValueError):
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+
+def _check_before_flights(season: Season, cards: Sequence[Card]) -> set[str]:
+    """Raises what would stop all flights. Returns the stages that they will need."""
+    # Clients of a cluster or a storage leave threads behind, and then no flight could start as a copy of this process.
+    call = Call(partial(_check_season, season, cards), 1)
+    try:
+        while not call.poll():
+            wait([call.messages], 1.0)
+    finally:
+        call.stop()
+    if isinstance(call.outcome, EpiTransferError):
+        raise call.outcome
+    return call.outcome or set()
+
+
+def _check_season(season: Season, cards: Sequence[Card], _: Callable[[], int]) -> set[str]:
+    stages = {"ingest"}
+    checks: list[Callable[[], object]] = [partial(_check_dataset, season), partial(_check_sites, season)]
+    if any(card.folder for card in cards):
+        checks.insert(0, lambda: stages.update(_check_workflow(season).sections))
+    if season.options.scheduler:
+        checks.append(partial(_check_cluster, season.options.scheduler, season.state))
+    run_checks(*checks)
+    for card in cards:
+        # A workflow of one card stops only that flight.
+        with suppress(EpiTransferError):
+            stages.update(() if card.folder else load_workflow(card.workflow, CONFIG_MODELS))
+    return stages | ({"dense"} if season.options.dense else set())
+
+
+def _check_workflow(season: Season) -> Configuration:
+    options = season.options
+    typed = load_workflow(season.workflow, CONFIG_MODELS).get("ingest", {})
+    if ignored := [f"ingest.{key}" for key in SOURCE_KEYS if key in typed]:
+        say(f"warning: {', '.join(ignored)} in {season.workflow.name} is not used: each card has its own")
+    of_a_card: Sections = {"ingest": {**dict.fromkeys(SOURCE_KEYS), "photos": str(season.cards)}}
+    dense: Sections = {"dense": {}} if options.dense else {}
+    layers = [("command line", of_a_card), *options.overrides, ("default", dense)]
+    configuration = resolve_workflow(season.workflow, layers)
+    folder = RunFolder(season.state)
+    check_sections(folder, configuration, select_stages(configuration, None, None))
+    if "export" in configuration.sections:
+        check_export_formats(folder, configuration)
+    return configuration
+
+
+def _check_dataset(season: Season) -> None:
+    if "://" not in season.dataset:
+        check_destination(season.state, Path(season.dataset) / "points")
+    check_place(season)
+
+
+def _check_sites(season: Season) -> None:
+    if season.options.has_sites and not EXTRAS["webmap"].is_installed:
+        raise MissingDependencyError(
+            "E-INSTALL-01", "the web maps of a season need more packages", expected="those of epitransfer[webmap]",
+            hint=f"{install_command('webmap')}; or leave the web maps out: --no-sites, or SITES=no for make",
+        )  # fmt: skip
+
+
+def _check_cluster(address: str, folder: Path) -> None:
+    with DaskExecutor(address, folder):
+        pass
+
+
+def _prepare_flights(sections: set[str], jobs: int) -> None:
+    """Compiles and imports once what each flight would. Their processes start as copies of this one."""
+    stages = [name for name in STAGES if name in sections]
+    load_kernels(stages, jobs)
+    for module in ("stages.commands.export_products", *(f"stages.{name}" for name in stages)):
+        import_quickly(module)
+
+
+def _collect(season: Season, outcomes: Mapping[str, Outcome], cards: Sequence[str]) -> Collection:
+    """A dataset that fails must not cost the table."""
+    mapped = [name for name, outcome in outcomes.items() if outcome.has_map]
+    try:
+        return update_dataset(season, sorted(mapped), cards)
+    except EpiTransferError as error:
+        return Collection(refused=dict.fromkeys(mapped, error))

@@ -1,0 +1,168 @@
+"""The table of a season, `flights.csv`: one row for each flight."""
+
+from __future__ import annotations
+
+import csv
+import io
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, fields, replace
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+from pipeline.engine.assessment import assess
+from pipeline.engine.errors import EpiTransferError
+from pipeline.engine.progress import say
+from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.storage import move
+from pipeline.engine.terminal import align_columns
+from pipeline.points.geoparquet import PointDataset
+from pipeline.report.accuracy_statement import describe_accuracy
+from stages.commands._season.cards import Outcome
+from stages.commands._season.dataset import Collection
+from stages.commands._season.layout import Season, write_whole
+from stages.commands._season.schedule import describe_problem
+from stages.runs.results import judge_for_export
+
+GONE = "card is gone"
+_FORMULA_SIGNS = ("=", "+", "-", "@")
+
+
+@dataclass(frozen=True, slots=True)
+class SeasonFlight:
+    """A row of `flights.csv`. What is not known is None."""
+
+    flight: str  # the name of its card
+    deliverables: str  # their state
+    verdict: str = "no map"
+    report: str = ""  # its path in the folder of the season
+    summary: str = ""
+    problem: str = ""
+    flight_id: str | None = None
+    accepted: bool | None = None
+    points: int | None = None  # sparse ones
+    coverage: float | None = None  # as `[accept]` tests it
+    horizontal_m: float | None = None  # these three: the errors of its assessment
+    vertical_m: float | None = None
+    within_m: float | None = None
+
+
+def list_flights(
+    season: Season, cards: Sequence[str], outcomes: Mapping[str, Outcome], collection: Collection
+) -> list[SeasonFlight]:
+    """Those of all cards, also of other calls; then those whose card is gone."""
+    flights = [_describe_card(season, name, outcomes.get(name), collection) for name in cards]
+    return [*flights, *_list_gone(season, flights, collection)]
+
+
+def _describe_card(season: Season, name: str, outcome: Outcome | None, collection: Collection) -> SeasonFlight:
+    flight = _describe_run(season, name, _describe_deliverables(season, name, outcome))
+    problem = (outcome or Outcome.load(season, name)).problem
+    if original := collection.copies.get(name):
+        problem = f"It is the same flight as {original}, and the dataset has only that one."
+    elif error := collection.refused.get(name):
+        problem = f"It is not in the dataset. {describe_problem(error)}"
+    elif problem and any(row["name"] == name for row in collection.rows.values()):
+        problem = f"The dataset keeps its earlier points. {problem}"
+    return replace(flight, problem=problem)
+
+
+def _describe_deliverables(season: Season, name: str, outcome: Outcome | None) -> str:
+    if outcome is None:
+        return "not checked"
+    if outcome.exit_code:
+        return f"failed with exit code {outcome.exit_code}"
+    if not (season.deliveries / name).is_dir():
+        return "not asked for"
+    return "up to date without a site" if outcome.lacks_site else "up to date"
+
+
+def _describe_run(season: Season, name: str, deliverables: str) -> SeasonFlight:
+    folder = RunFolder(season.runs / name)
+    flight = SeasonFlight(name, deliverables)
+    # The flight has reported a damaged run.
+    with suppress(EpiTransferError, OSError):
+        if (report := folder.output_path("report") / "index.html").is_file():
+            flight = replace(flight, report=report.relative_to(season.root).as_posix())
+        if judgement := judge_for_export(folder):
+            errors: dict[str, Any] = assess(folder.facts).to_columns()
+            return replace(
+                flight,
+                verdict=judgement.verdict.value,
+                summary=describe_accuracy(folder.manifest["stages"]).partition(". ")[2],
+                flight_id=judgement.metadata["flight_id"],
+                accepted=judgement.acceptance.is_accepted if judgement.acceptance else None,
+                points=PointDataset(folder.output_path("points")).rows,
+                coverage=judgement.gaps.coverage if judgement.gaps else None,
+                horizontal_m=errors.get("horizontal_error_m"),
+                vertical_m=errors.get("vertical_error_m"),
+                within_m=errors.get("within_error_m"),
+            )
+    return flight
+
+
+def _list_gone(season: Season, present: Sequence[SeasonFlight], collection: Collection) -> Iterator[SeasonFlight]:
+    """The flights of the dataset that no card has."""
+    cards = {flight.flight for flight in present}
+    failed = {flight.flight for flight in present if flight.problem or flight.deliverables == "not checked"}
+    ids = {flight.flight_id for flight in present}
+    gone = {key: row for key, row in collection.rows.items() if key not in ids and row["name"] not in failed}
+    others = [run.name for run in season.runs.iterdir() if run.name not in cards and not run.name.startswith(".")]
+    runs = {flight.flight_id: flight for flight in (_describe_run(season, name, GONE) for name in sorted(others))}
+    for flight_id, row in gone.items():
+        yield runs.get(flight_id) or SeasonFlight(
+            row["name"] or flight_id, GONE, row["verdict"], flight_id=flight_id, accepted=row["accepted"],
+            points=row["points"], horizontal_m=row["horizontal_error_m"], vertical_m=row["vertical_error_m"],
+            within_m=row["within_error_m"],
+        )  # fmt: skip
+    if spare := [name for name in sorted(others) if season.locate_log(name).exists()]:
+        say(f"note: no card has these names; their runs and deliveries stay until you delete them: {', '.join(spare)}")
+
+
+def write_table(season: Season, flights: Sequence[SeasonFlight]) -> Path:
+    """A table that the user has written or changed stays, and this one gets a number."""
+    text = io.StringIO()
+    writer = csv.writer(text, lineterminator="\n")
+    writer.writerow(column.name for column in fields(SeasonFlight))
+    writer.writerows(map(_format_cell, asdict(flight).values()) for flight in flights)
+    content = text.getvalue().encode(errors="backslashreplace")
+    # Copies tell our table from the user's. With two of them, a kill between the steps does no harm.
+    last, coming = season.runs / ".flights.csv", season.runs / ".flights.next.csv"
+    own = [copy.read_bytes() for copy in (last, coming) if copy.is_file()]
+    path = season.root / "flights.csv"
+    for number in count(2):
+        if not os.path.lexists(path) or (path.is_file() and not path.is_symlink() and path.read_bytes() in own):
+            break
+        say(f"warning: {path} stays as it is, because the last call did not write it so")
+        path = season.root / f"flights-{number}.csv"
+    if path.exists():
+        write_whole(last, path.read_bytes())
+    write_whole(coming, content)
+    write_whole(path, content)
+    move(coming, last)
+    return path
+
+
+def _format_cell(value: object) -> object:
+    if isinstance(value, bool):
+        return str(value).lower()
+    # A spreadsheet would run it.
+    return f"'{value}" if isinstance(value, str) and value.startswith(_FORMULA_SIGNS) else value
+
+
+def tabulate_flights(flights: Sequence[SeasonFlight]) -> list[str]:
+    """The lines of the closing table."""
+
+    def format_error(error_m: float | None) -> str:
+        return "" if error_m is None else f"{error_m:.2g} m" if error_m < 1.0 else f"{error_m:.1f} m"
+
+    rows = [("flight", "accepted", "verdict", "points", "horizontal", "vertical", "deliverables")]
+    for one in flights:
+        accepted = {True: "yes", False: "no", None: ""}[one.accepted]
+        errors = format_error(one.horizontal_m), format_error(one.vertical_m)
+        rows.append(
+            (one.flight, accepted, one.verdict, f"{one.points:,}" if one.points else "", *errors, one.deliverables)
+        )
+    return align_columns(rows)

@@ -1,0 +1,88 @@
+"""`epitransfer season`: all cards of a folder, side by side, to deliverables and one dataset."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from pipeline.engine.machine import choose_jobs
+from pipeline.engine.progress import pluralize
+from stages.commands._season.layout import Season, SeasonOptions
+from stages.commands._season.steps import SeasonResult, map_season, outlive_terminal
+from stages.commands._season.table import tabulate_flights
+from stages.commands.json_output import format_json
+from stages.commands.run import AsJson, Device, Jobs, Overrides, Scheduler, parse_command_line
+
+
+def command(
+    folder: Annotated[Path, typer.Argument(help="Folder with cards/NAME/ for each flight.")] = Path(),
+    flight: Annotated[str | None, typer.Option(metavar="NAME", help="Map only this card.")] = None,
+    dataset: Annotated[
+        str | None, typer.Option(metavar="PATH", help="A folder, or s3://BUCKET/FOLDER; default: FOLDER/dataset.")
+    ] = None,
+    no_sites: Annotated[bool, typer.Option("--no-sites", help="Write no web maps.")] = False,
+    set_: Overrides = None,
+    jobs: Jobs = None,
+    scheduler: Scheduler = None,
+    as_json: AsJson = False,
+    device: Device = None,
+    # Makefiles pass on the options of `run`.
+    dense: Annotated[bool, typer.Option("--dense", hidden=True)] = False,
+    first: Annotated[str | None, typer.Option("--from", hidden=True)] = None,
+    last: Annotated[str | None, typer.Option("--to", hidden=True)] = None,
+    lidar: Annotated[str | None, typer.Option(hidden=True)] = None,
+    reference: Annotated[str | None, typer.Option(hidden=True)] = None,
+    _strict: Annotated[bool, typer.Option("--strict", hidden=True)] = False,
+) -> None:
+    """Writes runs/NAME, deliveries/NAME, flights.csv and the dataset. What is up to date is skipped.
+
+    A flight that fails stops no other; the command then ends with exit code 8.
+    """
+    outlive_terminal()
+    options = SeasonOptions(
+        flight=flight or None, dataset=dataset or None, has_sites=not no_sites,
+        overrides=parse_command_line(set_, device), scheduler=scheduler, dense=dense, first=first, last=last,
+        lidar=lidar, reference=reference,
+    )  # fmt: skip
+    season = Season(folder.absolute(), options)
+    result = map_season(season, choose_jobs(jobs))
+    typer.echo(_format_answer(season, result) if as_json else "\n".join(_summarize(season, result)))
+    result.raise_failures()
+
+
+def _format_answer(season: Season, result: SeasonResult) -> str:
+    rows = result.collection.rows
+    dataset = {
+        "path": season.dataset,
+        "flights": list(rows),
+        "points": _count_points(result),
+        "crs": result.collection.crs,
+    }
+    return format_json(
+        {
+            "season": str(season.root),
+            "table": str(result.table),
+            "flights": [asdict(one) | {"log": str(season.locate_log(one.flight))} for one in result.flights],
+            "failed": result.failed,
+            "dataset": dataset,
+        }
+    )
+
+
+def _summarize(season: Season, result: SeasonResult) -> list[str]:
+    lines = [
+        *tabulate_flights(result.flights),
+        *(f"{one.flight}: {one.problem}" for one in result.flights if one.problem),
+    ]
+    lines.append(f"The table is {result.table}; the logs are in {season.state}")
+    if rows := result.collection.rows:
+        counts = f"{pluralize(len(rows), 'flight')}, {_count_points(result)} points"
+        lines.append(f"{season.dataset}: {counts}, {result.collection.crs}")
+    return lines
+
+
+def _count_points(result: SeasonResult) -> int:
+    return sum(row["points"] for row in result.collection.rows.values())

@@ -120,6 +120,9 @@ def test_every_setting_can_be_taken_back(word: str) -> None:
         for key, field in model.model_fields.items():
             if (name, key) == ("refine", "mode") and word:
                 continue
+            if name == "accept" and not word:
+                # An empty limit is an error.
+                continue
             stored = {name: {key: "an earlier value"}}
             taken_back = parse_overrides([f"{name}.{key}={word}"], STAGE_MODELS)
             found = resolve_configuration([("a", plain), ("b", stored), ("c", taken_back)], STAGE_MODELS)

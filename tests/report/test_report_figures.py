@@ -305,8 +305,9 @@ def test_checkpoints_are_marked_as_such(run: RunData) -> None:
     refine = run.records["refine"]
     facts = {**refine["facts"], "checkpoint_places_m": {"K1": [0.0, 0.0, 0.0]}}
     marks = list_surveyed(RunData(run.paths, {**run.records, "refine": {**refine, "facts": facts}}))
-    (mark,) = (one for one in marks if one["kind"] == "checkpoint")
-    assert (mark["name"], mark["at"]) == ("K1", pytest.approx(map_frame(run).from_enu(np.zeros(3))[:2]))
+    checked = {one["name"]: one["at"] for one in marks if one["kind"] == "checkpoint"}
+    assert checked.keys() == {"K1", *(point.name for point in run.recorded.score.checkpoints.points)}
+    assert checked["K1"] == pytest.approx(map_frame(run).from_enu(np.zeros(3))[:2])
 
 
 def test_pairs_are_drawn_selected_and_rejected(run: RunData) -> None:

@@ -275,7 +275,7 @@ def test_every_tool(sparse, tmp_path, size, is_served):
         assert page.loaded_bytes() < 3e6
         assert tab.value("[document.documentElement.scrollWidth, document.documentElement.scrollHeight]") == [*size]
         assert tab.value("document.title") == page.text("h1 small") == MARKUP
-        assert {"gcp01", MARKUP} <= {*page.text(".leaflet-tooltip-pane").splitlines()}
+        assert {"gcp01 (checkpoint)", "gcp05", MARKUP} <= {*page.text(".leaflet-tooltip-pane").splitlines()}
         assert tab.value("document.querySelector('header img').naturalWidth") == 60
         assert "Absolute vertical error" in page.text("summary")
 
@@ -307,7 +307,7 @@ def test_the_report_is_one_file_with_the_same_tools(sparse, tmp_path, size):
         page = WebPage(tab, alone.as_uri(), size)
         assert tab.value("document.documentElement.scrollWidth") == size[0]
         assert page.text("h1") == tab.value("document.title") == MARKUP
-        assert "gcp01" in page.text(".leaflet-tooltip-pane").splitlines()
+        assert "gcp01 (checkpoint)" in page.text(".leaflet-tooltip-pane").splitlines()
         if size == DESKTOP:
             for part in ("#verdict", "#map", "#overview", "#accuracy-table", ".readout"):
                 assert tab.value(f"document.querySelector('{part}').getBoundingClientRect().bottom") < size[1]

@@ -3,13 +3,14 @@
 The rules are checked in this order: baseline, view angle, epipole, overlap. Limits of distances are shares of the
 height above ground. An overlap that no third photo shares gets up to four pairs beside it, and parts that are still
 separate are joined where they overlap by 15 %. In forward motion, baselines near 15 % of the distance are preferred.
+Each photo has the limits of its own distance, and its own motion decides whether it may have the epipole in view.
 """
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import product
 from typing import Any
@@ -63,11 +64,17 @@ def epipoles(ref: CameraPose, src: CameraPose, camera: Camera) -> Floats:
 
 
 def epipole_margins(
-    ref: CameraPose, epipole_px: Floats, camera: Camera, rules: PairRules, above_ground_m: Floats
+    ref: CameraPose,
+    epipole_px: Floats,
+    camera: Camera,
+    rules: PairRules,
+    above_ground_m: Floats,
+    range_m: Floats | None = None,
 ) -> Floats:
     """Signed distances (m,) from epipoles to the region of interest, px, negative inside; infinite at infinity.
 
     The region is where image and ground overlap: far from a corner between both, a distance may be too short.
+    `range_m` (m,) replaces that of the rules.
     """
     plane = (epipole_px - (camera.cx, camera.cy)) / (camera.fx, camera.fy)
     rays = np.concatenate([plane, np.ones((len(plane), 1))], axis=1)
@@ -80,7 +87,8 @@ def epipole_margins(
     beyond = np.maximum(first - pixels, pixels - last)
     margin = np.linalg.norm(np.maximum(beyond, 0.0), axis=1) + np.minimum(beyond.max(axis=1), 0.0)
     if rules.region == "ground":
-        down, least = -ref.rotation[:, 2, :], above_ground_m / rules.max_range_m
+        down = -ref.rotation[:, 2, :]
+        least = above_ground_m / (rules.max_range_m if range_m is None else range_m)
         grid = camera.rays(_grid(camera, _GRID))
         grid = grid[np.isfinite(grid).all(axis=1)]
         lowest = np.max(down @ (grid / np.linalg.norm(grid, axis=1, keepdims=True)).T, axis=1)
@@ -167,6 +175,23 @@ class PairRules:
     max_range_m: float  # Maximum range of the ground for region and overlap
     scene_m: float | None = None  # Distance of the scene for frames that see no ground; None for twice their height
     report_factor: float = 1.5  # Rejected pairs are reported if their baseline is within this factor of the limits
+    # (n,) the factor by which each frame's own distances differ from these; None for 1. A pair has the smaller one.
+    baseline_factors: Floats | None = None
+    range_factors: Floats | None = None  # Likewise; a pair has that of its ref
+
+    def scale_baselines(self, ref: Ints, src: Ints) -> Floats:
+        """(m,) the factor of the baselines of some pairs."""
+        factors = self.baseline_factors
+        return np.ones(len(ref)) if factors is None else np.minimum(factors[ref], factors[src])
+
+    def limit_baselines(self, ref: Ints, src: Ints) -> tuple[Floats, Floats]:
+        """(m,) the shortest and the longest one."""
+        factors = self.scale_baselines(ref, src)
+        return factors * self.baseline_m[0], factors * self.baseline_m[1]
+
+    def limit_ranges(self, ref: Ints) -> Floats:
+        """(m,) of some frames."""
+        return self.max_range_m * (np.ones(len(ref)) if self.range_factors is None else self.range_factors[ref])
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,11 +238,45 @@ def select_pairs(frames: PairingFrames, rules: PairRules) -> PairCandidates:
     low, high = rules.baseline_m
     # The first block is empty, so that a flight without candidates has columns too.
     blocks = [_evaluate_pairs(frames, np.empty((0, 2), np.int64), rules)]
-    for pairs in pairs_within_distance(frames.centre, low / rules.report_factor, high * rules.report_factor):
+    factors = np.ones(1) if rules.baseline_factors is None else rules.baseline_factors
+    room = rules.report_factor
+    for near in pairs_within_distance(frames.centre, low * factors.min() / room, high * factors.max() * room):
+        pairs = near if rules.baseline_factors is None else _select_near_limits(frames, near, rules)
         parts = (pairs[start : start + _BLOCK] for start in range(0, len(pairs), _BLOCK))
         blocks += [_evaluate_pairs(frames, part, rules) for part in parts]
     columns = (np.concatenate([getattr(block, name) for block in blocks]) for name in PairCandidates.__slots__)
     return PairCandidates(*columns)
+
+
+def _select_near_limits(frames: PairingFrames, pairs: Ints, rules: PairRules) -> Ints:
+    baseline_m = np.linalg.norm(frames.centre[pairs[:, 0]] - frames.centre[pairs[:, 1]], axis=1)
+    shortest_m, longest_m = rules.limit_baselines(*pairs.T)
+    return pairs[(baseline_m >= shortest_m / rules.report_factor) & (baseline_m <= longest_m * rules.report_factor)]
+
+
+def select_by_own_motion(frames: PairingFrames, rules: PairRules, least_margin_px: float) -> PairCandidates:
+    """As `select_pairs`; but the pairs of a frame that moves towards the scene only keep `least_margin_px`.
+
+    Its motion is that of its nearest pair in time. The sigma of each depth then masks the surroundings of the epipole.
+    """
+    found = select_pairs(frames, replace(rules, epipole_margin_px=min(least_margin_px, rules.epipole_margin_px)))
+    is_inside = found.margin_px < rules.epipole_margin_px
+    rows = np.tile(np.flatnonzero(found.reason == ""), 2)
+    frame = np.concatenate([ends[found.reason == ""] for ends in (found.ref, found.src)])
+    is_nearest = _rank_in_group(frame, (found.ref - found.src)[rows], ~is_inside[rows]) == 0
+    is_forward = np.zeros(len(frames.centre), np.bool_)
+    is_forward[frame[is_nearest]] = is_inside[rows[is_nearest]]
+    is_refused = is_inside & ~(is_forward[found.ref] | is_forward[found.src])
+    reason = np.where(is_refused, "", found.reason)
+    _set_reason(reason, is_refused, "epipole margin", found.margin_px, "px, below", rules.epipole_margin_px)
+    return replace(found, overlap=np.where(is_refused, np.nan, found.overlap), reason=reason)
+
+
+def is_forward_flight(found: PairCandidates, rules: PairRules, n_frames: int) -> bool:
+    """Whether most of the paired frames have only pairs with the epipole in view."""
+    is_aside = (found.reason == "") & (found.margin_px >= rules.epipole_margin_px)
+    n_aside = len(np.union1d(found.ref[is_aside], found.src[is_aside]))
+    return 2 * n_aside < min(n_frames, _count_paired(found))
 
 
 def select_for_any_motion(
@@ -225,7 +284,7 @@ def select_for_any_motion(
 ) -> tuple[PairCandidates, bool]:
     """The pairs, and whether the camera moves towards the scene, so that they only keep `least_margin_px`.
 
-    The sigma of each depth then masks the surroundings of the epipole.
+    It decides once for the whole flight, as the protocol of the paper does.
     """
     found = select_pairs(frames, rules)
     if least_margin_px < rules.epipole_margin_px and _count_paired(found) < 0.5 * len(frames.centre):
@@ -255,7 +314,7 @@ def _evaluate_pairs(frames: PairingFrames, pairs: Ints, rules: PairRules) -> Pai
     baseline = np.linalg.norm(ref.centre - src.centre, axis=1)
     angle = view_angles(ref, src)
     reason = np.full(len(pairs), "", dtype=object)
-    low, high = rules.baseline_m
+    low, high = rules.limit_baselines(i, j)
     _set_reason(reason, baseline < low, "baseline", baseline, "m, below", low)
     _set_reason(reason, baseline > high, "baseline", baseline, "m, above", high)
     wide, widest_deg = angle > rules.max_view_angle_rad, np.degrees(rules.max_view_angle_rad)
@@ -275,7 +334,8 @@ def _epipoles_and_margins(frames: PairingFrames, pairs: Ints, rules: PairRules, 
         rows = np.flatnonzero(alive & (frames.camera[pairs[:, 0]] == index))
         ref, src = frames.poses(pairs[rows, 0]), frames.poses(pairs[rows, 1])
         epipole[rows] = epipoles(ref, src, camera)
-        margin[rows] = epipole_margins(ref, epipole[rows], camera, rules, frames.above_ground_m[pairs[rows, 0]])
+        above_ground_m, range_m = frames.above_ground_m[pairs[rows, 0]], rules.limit_ranges(pairs[rows, 0])
+        margin[rows] = epipole_margins(ref, epipole[rows], camera, rules, above_ground_m, range_m)
     return epipole, margin
 
 
@@ -301,19 +361,21 @@ def _ground_overlap(frames: PairingFrames, pairs: Ints, rules: PairRules, rays: 
         if frames.inverse_depths is not None:
             inverse = frames.inverse_depths[pairs[:, 0]][:, seen]
             scale = np.where(np.isnan(inverse), scale, 1.0 / inverse)
-    counted = scale * np.linalg.norm(rays, axis=1) <= rules.max_range_m
+    counted = scale * np.linalg.norm(rays, axis=1) <= rules.limit_ranges(pairs[:, 0])[:, None]
     # If ref sees no ground (it looks at a façade), assume a distance.
     none = ~counted.any(axis=1, keepdims=True)
-    scale = np.where(none, 2.0 * above_ground_m if rules.scene_m is None else rules.scene_m, scale)
+    own = rules.scale_baselines(pairs[:, 0], pairs[:, 0])[:, None]
+    scale = np.where(none, 2.0 * above_ground_m if rules.scene_m is None else own * rules.scene_m, scale)
     counted |= none
     points = world * np.where(counted, scale, 1.0)[:, :, None] + (ref.centre - src.centre)[:, None, :]
     inside = src_camera.contains(src_camera.project(np.einsum("mji,mkj->mki", src.rotation, points)))
     return (inside & counted).sum(axis=1) / counted.sum(axis=1)
 
 
-def _set_reason(reason: AnyArray, failed: Bools, what: str, found: Floats, unit: str, limit: float) -> None:
+def _set_reason(reason: AnyArray, failed: Bools, what: str, found: Floats, unit: str, limit: float | Floats) -> None:
+    limits = np.broadcast_to(limit, len(reason))
     for row in np.flatnonzero(failed & (reason == "")):
-        reason[row] = f"{what} {found[row]:.3g} {unit} {limit:.3g}"
+        reason[row] = f"{what} {found[row]:.3g} {unit} {limits[row]:.3g}"
 
 
 # Pairs per photo: more cost time and add little. The best pairs of a photo come first in each direction, so that
@@ -326,13 +388,13 @@ _BEST_BASELINE = 0.25
 _BEST_FORWARD = 0.15
 
 
-def keep_best_pairs(found: PairCandidates, centres: Floats, scene_m: float) -> PairCandidates:
+def keep_best_pairs(found: PairCandidates, centres: Floats, scene_m: float | Floats) -> PairCandidates:
     """Rejects the selected pairs that are not among the `PAIRS_PER_PHOTO` best of their photos.
 
-    The two best pairs of a photo always stay.
+    The two best pairs of a photo always stay. `scene_m` is the distance of the scene, of all pairs or (m,) of each.
     """
     rows = np.flatnonzero(found.reason == "")
-    share = found.baseline_m[rows] / scene_m
+    share = (found.baseline_m / scene_m)[rows]
     limit = np.where(found.margin_px[rows] < 0.0, _BEST_FORWARD**2 / share, _BEST_BASELINE)
     score = found.overlap[rows] * np.minimum(share, limit)
     step = centres[found.src[rows]] - centres[found.ref[rows]]
@@ -390,12 +452,34 @@ def add_connecting_pairs(
             beside = _evaluate_pairs(frames, np.array(sorted(pairs), np.int64).reshape(-1, 2), rules)
             good = np.flatnonzero((beside.reason == "") & (beside.overlap >= LEAST_OVERLAP))
             blocks.append((beside, good[np.argsort(-beside.overlap[good], kind="stable")[:_BESIDE]]))
-    blocks.append((found, np.arange(len(found.ref))))
+    return _join_candidates([*blocks, (found, np.arange(len(found.ref)))], len(frames.centre))
+
+
+def _join_candidates(blocks: Sequence[tuple[PairCandidates, Ints]], n_frames: int) -> PairCandidates:
+    """Some rows of each, sorted. Of a pair in several, the first counts."""
     columns = [
         np.concatenate([getattr(some, name)[rows] for some, rows in blocks]) for name in PairCandidates.__slots__
     ]
-    _, rows = np.unique(columns[0] * len(frames.centre) + columns[1], return_index=True)
+    _, rows = np.unique(columns[0] * n_frames + columns[1], return_index=True)
     return PairCandidates(*(column[rows] for column in columns))
+
+
+# A frame without a pair tries so many frames before and after it, and takes so many of them.
+_NEXT_FRAMES, _LAST_RESORTS = 40, 2
+
+
+def pair_lone_frames(found: PairCandidates, frames: PairingFrames, rules: PairRules) -> PairCandidates:
+    """Also selects, for each frame without a pair, its nearest pairs in time that keep to wider rules."""
+    n_frames, is_selected = len(frames.centre), found.reason == ""
+    lone = np.setdiff1d(np.arange(n_frames), [found.ref[is_selected], found.src[is_selected]])
+    frame = np.repeat(lone, 2 * _NEXT_FRAMES + 1)
+    other = frame + np.tile(np.arange(-_NEXT_FRAMES, _NEXT_FRAMES + 1), len(lone))
+    exists = (other >= 0) & (other < n_frames) & (other != frame)
+    frame, other = frame[exists], other[exists]
+    tried = _evaluate_pairs(frames, np.column_stack([np.maximum(frame, other), np.minimum(frame, other)]), rules)
+    rows = np.flatnonzero(tried.reason == "")
+    chosen = rows[_rank_in_group(frame[rows], np.abs(frame - other)[rows]) < _LAST_RESORTS]
+    return _join_candidates([(tried, chosen), (found, np.arange(len(found.ref)))], n_frames)
 
 
 def join_separate_parts(found: PairCandidates, n_frames: int, least_overlap: float) -> PairCandidates:
@@ -420,7 +504,7 @@ def _rank_in_group(group: Ints, *keys: AnyArray) -> Ints:
 
 def broken_limits(found: PairCandidates, rules: PairRules) -> dict[str, Bools]:
     """The pairs (m,) that break each limit, by its setting in [pair], in the order in which they are checked."""
-    low, high = rules.baseline_m
+    low, high = rules.limit_baselines(found.ref, found.src)
     return {
         "baseline_m": (found.baseline_m < low) | (found.baseline_m > high),
         "max_view_angle_deg": found.view_angle_rad > rules.max_view_angle_rad,
@@ -434,7 +518,7 @@ def suggest_limits(frames: PairingFrames, rules: PairRules, scene_m: float) -> d
     # Beyond these limits a pair gives no depth.
     shortest, longest = min(0.01 * scene_m, rules.baseline_m[0]), 3.0 * scene_m
     open_rules = replace(
-        rules, baseline_m=(shortest, longest), max_view_angle_rad=np.pi / 2.0, min_overlap=0.1,
+        rules, baseline_factors=None, baseline_m=(shortest, longest), max_view_angle_rad=np.pi / 2.0, min_overlap=0.1,
         epipole_margin_px=-_INFINITE_PX, report_factor=1.0,
     )  # fmt: skip
     found = select_pairs(frames, open_rules)

@@ -35,6 +35,7 @@ def _load(context: Context) -> OrientedMatches:
         paired=context.facts_of(PairFacts),
         matched=context.facts_of(MatchFacts),
         refined=context.facts_of(RefineFacts),
+        candidates=context.read("pairs"),
     )
 
 

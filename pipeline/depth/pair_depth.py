@@ -27,7 +27,7 @@ from pipeline.geometry.poses import (
 )
 from pipeline.geometry.transfer import VirtualView
 from pipeline.images.reading import stretch_contrast
-from pipeline.matching.features import SiftExtractor, extract_features
+from pipeline.matching.features import SiftExtractor, extract_features, mutual_matches, root_sift
 from pipeline.matching.matcher import PairImage, SearchLimits
 from pipeline.matching.matcher_factory import MatcherOptions
 from pipeline.matching.pair_matching import match_pair
@@ -131,6 +131,7 @@ class OrientedPair:
     poses: tuple[CameraPose, CameraPose]
     relative: RelativePose
     depths: PairDepths
+    is_confirmed: bool = True  # Whether the matches determine a pose, and it is the given one within its sigmas
 
 
 def orient_pair(
@@ -152,6 +153,10 @@ def orient_pair(
     poses = _pose(ref_pose, sigmas, "ref_pose"), _pose(src_pose, sigmas, "src_pose")
     pair = _ImagePair(images, _camera(camera, images), poses, choices or _Choices())
     found = pair.find_depths(spacing_px) if pair.baseline_m > 0.0 else None
+    if pair.baseline_m > 0.0 and not (found and found.is_confirmed):
+        _check_conventions(pair)
+    if found is None and pair.choices.view is not VirtualView.ADAPTIVE and pair.baseline_m > 0.0:
+        _check_virtual_view(pair, spacing_px)
     if found is None:
         raise EmptyResultError(
             "E-DEPTH-01", "the two images give no depths",
@@ -181,6 +186,18 @@ class _ImagePair:
         limits = SearchLimits(band, _CONSENSUS_PX, extractor.max_image_px)
         matcher = MatcherOptions("sift", extractor.max_image_px).build([])
         return match_pair(matcher, ref, src, relative_pose(*self.poses), limits)
+
+    def match_freely(self) -> Matches:
+        """Matches that owe nothing to the poses."""
+        if self.choices.matches is not None:
+            return self.check_own_matches(self.choices.matches)
+        ref, src = extract_features(_FEW_FEATURES, self.images)
+        if min(len(ref.pixels), len(src.pixels)) < _FEWEST_DEPTHS:
+            return Matches.isotropic(np.zeros((0, 2)), np.zeros((0, 2)), np.zeros(0), np.zeros(0))
+        ref_rows, src_rows = mutual_matches(root_sift(ref.descriptors), root_sift(src.descriptors))
+        variance_px2 = (_SIGMA_PX * ref.scale[ref_rows].astype(np.float64)) ** 2
+        matches = Matches.isotropic(ref.pixels[ref_rows], src.pixels[src_rows], variance_px2, np.ones(len(ref_rows)))
+        return self.check_own_matches(matches)
 
     def check_own_matches(self, matches: Matches) -> Matches:
         """The user's matches, without those that have no rays. The fit of the pose finds the wrong ones."""
@@ -245,7 +262,51 @@ class _ImagePair:
         if good.sum() < _FEWEST_DEPTHS:
             return None
         depths = PairDepths(kept.ref_px[good], found.depths.depth_m[good], np.sqrt(found.depths.variance_m2[good]))
-        return OrientedPair(self.images, camera, (ref, src), pose, depths)
+        return OrientedPair(self.images, camera, (ref, src), pose, depths, refined.mode == PAIR and not refined.problem)
+
+
+def _invert(pose: MeasuredPose) -> MeasuredPose:
+    return replace(pose, rotation=pose.rotation.T, centre=-pose.rotation.T @ pose.centre)
+
+
+def _turn_axes(pose: MeasuredPose) -> MeasuredPose:
+    return replace(pose, rotation=pose.rotation * (1.0, -1.0, -1.0))
+
+
+# The usual other conventions: the way from each to ours, its name, and the remedy.
+_CONVENTIONS = (
+    (_invert, "cam_from_world, as in OpenCV and COLMAP", "invert both matrices"),
+    (_turn_axes, "with camera axes right, up, back, as in OpenGL", "negate their second and third columns"),
+)
+
+
+def _check_conventions(pair: _ImagePair) -> None:
+    """Raises an error if the images confirm the poses in another convention, and not as they are."""
+    matches = pair.match_freely()
+
+    def fits(poses: tuple[MeasuredPose, MeasuredPose]) -> bool:
+        trial = replace(pair, poses=poses, choices=replace(pair.choices, view=VirtualView.ADAPTIVE))
+        found = trial.depths(matches) if trial.baseline_m > 0.0 else None
+        return bool(found and found.is_confirmed)
+
+    if fits(pair.poses):
+        return
+    for convert, name, remedy in _CONVENTIONS:
+        if fits((convert(pair.poses[0]), convert(pair.poses[1]))):
+            raise EmptyResultError(
+                "E-DEPTH-01", "the poses do not fit the images", found=f"they fit if they are {name}",
+                expected="world_from_cam, with camera axes right, down, forward", hint=remedy,
+            )  # fmt: skip
+
+
+def _check_virtual_view(pair: _ImagePair, spacing_px: float) -> None:
+    """Raises an error if only the fixed view keeps the pair from giving depths."""
+    if replace(pair, choices=replace(pair.choices, view=VirtualView.ADAPTIVE)).find_depths(spacing_px):
+        raise EmptyResultError(
+            "E-DEPTH-01", f"the {pair.choices.view.value} virtual view gives no depths",
+            found="the images fit their poses, but this view lies in their epipolar planes",
+            expected="a virtual view across the motion", hint='virtual_view="adaptive"',
+        )  # fmt: skip
 
 
 def _invalid(name: str, found: str, expected: str) -> UsageError:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import chain, groupby
 from pathlib import Path
 from typing import Any, TypeVar
@@ -57,6 +57,7 @@ class DepthInputs:
     median_epipolar_error_px: Mapping[str, float]  # By pair; NaN if refine set its matches aside
     cross_checked: bool  # Whether pairs can check each other, because their poses were refined together
     search: SearchPlan | None = None  # Without it, no corner is sought in further photos
+    range_factors: Mapping[str, float] = field(default_factory=dict)  # By frame: of its own range, unless it is 1
 
     def subset(self, matches: Path) -> tuple[Path, DepthInputs]:
         """A file of matches with the inputs for its pairs only."""
@@ -166,16 +167,19 @@ def _estimate_frame(
 ) -> tuple[pa.Table, pa.Table]:
     """The depths of one ref frame: from its pairs, and from further photos."""
     selected = len(pairs)
+    ref = pairs[0].pair.ref
+    range_m = inputs.limits.max_range_m * inputs.range_factors.get(ref, 1.0)
+    inputs = replace(inputs, limits=replace(inputs.limits, max_range_m=range_m))
     found = [_estimate_pair(inputs, matched) for matched in pairs]
     if search:
         pairs, found = _complete_tracks(inputs, search, pairs, found)
-    camera = inputs.flight.cameras[pairs[0].pair.ref]
+    camera = inputs.flight.cameras[ref]
     pixels = [one.ref_px for one in pairs]
     if inputs.cross_checked:
         found = check_depths(pixels, found, camera.focal_px, inputs.limits.max_relative_sigma)
     if search:
         places = search.plan.find_places([one.pair.src for one in pairs])
-        found = limit_range(pixels, found, places, camera, search.plan)
+        found = limit_range(pixels, found, places, camera, replace(search.plan, near_m=search.plan.find_near_m(ref)))
     for k, matched in enumerate(pairs[:selected]):
         baseline_m = inputs.poses[matched.pair.pair_id].centre
         found[k] = [name_epipole(one, matched.ref_px, camera, baseline_m) for one in found[k]]

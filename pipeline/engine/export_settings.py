@@ -165,6 +165,7 @@ class ExportFile(BaseModel):
     index: str | None = None
     classes: tuple[int, ...] | int | str | None = None
     with_photos: bool = False
+    max_depth: float | None = None
 
 
 class ExportConfig(BaseModel):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -17,6 +18,7 @@ from pipeline.engine.facts import (
     ControlFit,
     Estimate,
     FlightShift,
+    Loss,
     MapRegistration,
     ModelPlacement,
     ObservationKind,
@@ -184,11 +186,26 @@ def _assumed_vertical(facts: RunFacts) -> str | None:
     return f"only the cameras and the scene level the map, to about {loose.tilt_sigma_deg:.1f} degrees"
 
 
+_LOSSES = {
+    None: "are not usable",
+    Loss.PAIRS: "have no pair, and need photos from nearby that overlap them",
+    Loss.MATCHES: "have pairs but too few matches, as over water or in blurred photos",
+    Loss.DEPTHS: "have matches, but their depths were rejected",
+}
+
+
 def _few_photos_mapped(facts: RunFacts) -> str | None:
     photos, parts = facts.depth.photos, facts.depth.parts
     if parts is None or sum(parts) >= _LEAST_MAPPED_SHARE * photos:
         return None
-    return f"{photos - sum(parts)} of {photos} photos are missing from the map"
+    missing = photos - sum(parts)
+    text = f"{missing} of {photos} photos are missing from the map"
+    if facts.depth.unmapped is None:
+        return text
+    losses: Counter[Loss | None] = Counter(one.loss for one in facts.depth.unmapped.values())
+    losses[None] = missing - losses.total()
+    loss, count = losses.most_common(1)[0]
+    return f"{text}; {count} {_LOSSES[loss]}"
 
 
 def _separate_parts(facts: RunFacts) -> str | None:
@@ -665,8 +682,7 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
     ),
     Doubt.FEW_PHOTOS_MAPPED: Finding(
         "Many photos are missing from the map, so it may not cover the whole site.",
-        "The report marks the photos left out, and says why. Add photos that overlap them, or remove them if the map "
-        "covers your site.",
+        "The report marks the photos left out, and gives the cause of each. Remove them if the map covers your site.",
         _few_photos_mapped,
     ),
     Doubt.SEPARATE_PARTS: Finding(

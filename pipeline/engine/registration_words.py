@@ -57,4 +57,7 @@ def describe_registration(found: MapRegistration, *, has_datum: bool = True) -> 
     if found.remaining and (left_m := found.remaining.heights.sigma_m) is not None:
         yield f"After the registration, ground and roofs scatter by {format_metres(left_m)}."
     if found.remaining and found.remaining.rough and (rough_m := found.remaining.rough.sigma_m) is not None:
-        yield f"Plants and edges differ by {format_metres(rough_m)}; a laser and a camera do not see them alike."
+        if found.is_steep:
+            yield f"Heights on the steep ground differ by {format_metres(rough_m)}; that is no error of the shape."
+        else:
+            yield f"Plants and edges differ by {format_metres(rough_m)}; a laser and a camera do not see them alike."

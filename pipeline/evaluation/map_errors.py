@@ -84,6 +84,7 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
             }
         ),
         noise_m=found.noise_m or None,
+        is_steep=found.is_steep or None,
         problem=None,
     )
 

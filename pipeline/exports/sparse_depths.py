@@ -19,7 +19,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import shapely
 
-from pipeline.engine.errors import InputError, quote
+from pipeline.engine.errors import EmptyResultError, InputError, quote
+from pipeline.engine.progress import say
 from pipeline.engine.tables import distinct_texts, parquet_files, read_table, row_runs
 from pipeline.engine.verdict import Judgement, verdict_fields
 from pipeline.exports.colmap_model import ModelPoints, describe_georeference
@@ -64,6 +65,7 @@ def write_depth_images(
     overwrite: bool,
     verdict: Judgement | None = None,
     provenance: Provenance | None = None,
+    max_depth_m: float | None = None,
 ) -> tuple[int, int]:
     """Writes depth/, sigma/ and cameras.json; returns the numbers of photos and of depths."""
     tables = {name: read_table(run / f"{name}.parquet", name) for name in ("frames", "refined_cameras", "poses")}
@@ -74,7 +76,7 @@ def write_depth_images(
         new_folder(folder, overwrite=overwrite, provenance=provenance, parents=False) as output,
         TemporaryDirectory(dir=output) as scratch,
     ):
-        files, deepest_m = _sort_by_frame(run, mapped, Path(scratch))
+        files, deepest_m = _sort_by_frame(run, mapped, Path(scratch), max_depth_m or np.inf)
         units_per_m = _choose_units(deepest_m)
         for frame, file in files.items():
             depths = _split_columns(np.fromfile(file).reshape(-1, len(_COLUMNS)))
@@ -114,14 +116,22 @@ def _outdated_error(run: Path) -> InputError:
     )  # fmt: skip
 
 
-def _sort_by_frame(run: Path, mapped: ModelPoints, scratch: Path) -> tuple[dict[str, Path], float]:
+def _sort_by_frame(run: Path, mapped: ModelPoints, scratch: Path, max_depth_m: float) -> tuple[dict[str, Path], float]:
     """Writes the `_COLUMNS` of each frame to a file, so that only one tile is in memory; also the largest depth."""
     files: dict[str, Path] = {}
     deepest_m = 0.0
-    for frame, values in _read_by_tile(run, mapped):
+    n_all = n_far = 0
+    for frame, all_values in _read_by_tile(run, mapped):
+        values = all_values[all_values[:, 2] <= max_depth_m]
+        n_all += len(all_values)
+        n_far += len(all_values) - len(values)
         with files.setdefault(frame, scratch / str(len(files))).open("ab") as stream:
             stream.write(values.tobytes())
         deepest_m = max(deepest_m, float(values[:, 2].max(initial=0.0)))
+    if n_far and n_far == n_all:
+        raise EmptyResultError("E-EXPORT-62", f"all depths are beyond {max_depth_m:g} m", hint="leave out --max-depth")
+    if n_far:
+        say(f"note: left out {n_far} of {n_all} depths, which are beyond {max_depth_m:g} m")
     return files, deepest_m
 
 
@@ -143,7 +153,12 @@ def _choose_units(deepest_m: float) -> float:
     """KITTI's, or a smaller power of two that holds the largest depth."""
     if deepest_m * _UNITS_PER_M <= _LARGEST_VALUE:
         return _UNITS_PER_M
-    return 2.0 ** math.floor(math.log2(_LARGEST_VALUE / deepest_m))
+    units_per_m = 2.0 ** math.floor(math.log2(_LARGEST_VALUE / deepest_m))
+    say(
+        f"warning: depths reach {deepest_m:.0f} m, so units_per_m is {units_per_m:g}, and not KITTI's {_UNITS_PER_M}. "
+        "To keep that unit, and leave out the farther depths: --max-depth 255"
+    )
+    return units_per_m
 
 
 def _write_images(folder: Path, frame: str, camera: Camera, depths: SparseDepths, units_per_m: float) -> int:

@@ -78,6 +78,21 @@ def find_scene(usable: pa.Table, start: Flight, measured: MeasuredScene | Json, 
     return SceneExtent(above, typical_m if ground_m or not distance_m else min(typical_m, distance_m), source, warning)
 
 
+def find_own_scales(start: Flight, scene: SceneExtent) -> Floats:
+    """(n,) how many times as far from the scene as a usual frame each one is; its tie points know best."""
+    poses = start.start_poses()
+    own_m = np.where(np.isfinite(scene.above_ground_m), scene.above_ground_m, np.nan)
+    for row, (name, camera) in enumerate(start.start_cameras().items()):
+        if (points := start.tie_points.get(name)) is None:
+            continue
+        down = -camera.rays(points[:, :2]) @ poses[name].rotation[2] if np.isfinite(own_m[row]) else 1.0
+        if (measured_m := np.median(np.nan_to_num(down * points[:, 2]))) > 0.0:
+            own_m[row] = measured_m
+    if np.isnan(own_m).all():
+        return np.ones(len(own_m))
+    return np.nan_to_num(own_m / np.nanmedian(own_m), nan=1.0)
+
+
 def pairing_frames(start: Flight, scene: SceneExtent) -> PairingFrames:
     """The frames of a flight, under its start poses."""
     cameras = {name: replace(camera, turn_rad=(0.0, 0.0, 0.0)) for name, camera in start.start_cameras().items()}

@@ -129,7 +129,7 @@ def _describe_datum(facts: RunFacts, found: Assessment) -> Iterator[str]:
         yield "The map has no place on earth."
     elif zero := facts.score.height_zero:
         yield "The height of the whole map could not be checked."
-        by = "crowns" if facts.score.registration and facts.score.registration.is_by_crowns else "ground"
+        by = facts.score.registration.compared if facts.score.registration else "ground"
         yield f"By the {by}, its zero is at {format_estimate(zero.value, zero.sigma)} m in the reference."
     elif not found.vertical:
         yield "Unknown: the whole map may be tens of metres too high or low."
@@ -166,7 +166,9 @@ def _describe_reference(facts: RunFacts) -> Iterator[AccuracyNote]:
     if score.registration and (share := score.registration.outlier_share):
         text = f"The figures leave out {_percent(share)} of the heights there: walls, changes or gross errors."
         yield AccuracyNote("Outliers", text, is_detail=share < _NOTABLE_OUTLIERS)
-    if score.registration and score.registration.is_by_crowns:
+    if score.registration and score.registration.is_steep:
+        yield AccuracyNote("Checks", "The ground is too steep to compare heights, so tilt and shape are not measured.")
+    elif score.registration and score.registration.is_by_crowns:
         yield AccuracyNote("Checks", "Only crowns could be compared. They show neither tilt nor shape.")
     elif score.heights and can_judge_shape(facts):
         where = " on ground and roofs" if score.registration and score.registration.noise_m else ""

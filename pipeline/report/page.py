@@ -39,7 +39,7 @@ from pipeline.report.figures import (
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer, find_surface
 from pipeline.report.quality_checks import MapGaps
-from pipeline.report.run_data import RunData, checkpoint_places, delivered_checkpoints
+from pipeline.report.run_data import RunData, checkpoint_places, delivered_checkpoints, list_unmapped
 from pipeline.report.summary import Overview, build_overview, find_interval, untrained_methods
 from pipeline.report.web_pages import join_scripts
 from pipeline.report.web_preview import build_preview
@@ -344,17 +344,16 @@ def lens_tables(run: RunData) -> Iterator[ReportTable]:
 
 
 def frame_table(run: RunData) -> ReportTable | None:
-    """Frames with a problem in `frames` or `poses`, used or not."""
-    rows = [
-        (row["frame_id"], "yes" if row["usable"] else "no", row["problem"])
-        for row in run.frames.select(["frame_id", "usable", "problem"]).to_pylist()
-        if row["problem"] or not row["usable"]
-    ]
-    rows += [
-        (row["frame_id"], "yes", row["problem"])
-        for row in run.poses.select(["frame_id", "problem"]).to_pylist()
-        if row["problem"]
-    ]
+    """Frames without depths, and those with a problem in `frames` or `poses`, used or not."""
+    unmapped = list_unmapped(run)
+    of_poses = dict(zip(*(run.poses[name].to_pylist() for name in ("frame_id", "problem")), strict=True))
+    rows = []
+    for row in run.frames.select(["frame_id", "usable", "problem"]).to_pylist():
+        name = row["frame_id"]
+        problems = unmapped[name].text if name in unmapped else "", row["problem"], of_poses.get(name)
+        if any(problems) or not row["usable"]:
+            is_used = row["usable"] and name not in unmapped
+            rows.append((name, "yes" if is_used else "no", "; ".join(filter(None, problems))))
     if not rows:
         return None
     return ReportTable("Frames with a problem", ("Frame", "Used", "Problem"), tuple(rows), texts=frozenset({2}))

@@ -17,7 +17,7 @@ import shapely
 
 from pipeline.engine._accept_limits import AcceptConfig, add_acceptance
 from pipeline.engine.export_settings import TemperatureConfig
-from pipeline.engine.facts import PlacedBy, RunFacts
+from pipeline.engine.facts import PlacedBy, RunFacts, UnmappedPhoto
 from pipeline.engine.run_folder import DENSE_POINTS, RunFolder
 from pipeline.engine.tables import count_rows, open_dataset, parquet_files, read_table, table_errors
 from pipeline.engine.verdict import Judgement, judge_run
@@ -290,6 +290,11 @@ def delivered_checkpoints(run: RunData) -> Mapping[str, Any] | None:
     return found or (of_refine.to_json() if of_refine else None)
 
 
+def list_unmapped(run: RunData) -> Mapping[str, UnmappedPhoto]:
+    """Why each usable photo without depths has none; earlier versions did not record it."""
+    return run.recorded.depth.unmapped or {}
+
+
 def left_out_photos(run: RunData) -> pa.Table:
     """The photos that have a position and are not mapped: frame_id, problem, and x, y, z in the frame of the maps."""
     logged = numpy_columns(run.frames, ("east_m", "north_m", "up_m"))
@@ -299,7 +304,11 @@ def left_out_photos(run: RunData) -> pa.Table:
     poses = run.flight.refined_poses
     centres = np.array([poses[names[row]].centre if names[row] in poses else logged[row] for row in rows])
     at = run.map_frame.from_enu(centres) if len(rows) else np.empty((0, 3))
-    why = [problems[row] or later.get(names[row]) or "none of its pairs gave depths" for row in rows]
+    later |= {name: "; ".join(filter(None, (one.text, later.get(name)))) for name, one in list_unmapped(run).items()}
+    why = [
+        "; ".join(filter(None, (later.get(names[row]), problems[row]))) or "none of its pairs gave depths"
+        for row in rows
+    ]
     texts = {"frame_id": pa.array([names[row] for row in rows], pa.string()), "problem": pa.array(why, pa.string())}
     return pa.table(texts | dict(zip("xyz", np.round(at.T, 3), strict=True)))
 

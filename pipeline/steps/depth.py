@@ -17,7 +17,8 @@ from pipeline.depth._completion.far_depths import FarDepths, find_far_depths
 from pipeline.depth._completion.options import COMPLETION_OPTIONS
 from pipeline.depth._completion.search import SearchPlan
 from pipeline.depth._completion.views import label_places, list_candidates
-from pipeline.depth.estimation import DepthLimits, VirtualBaseline, count_hinged_photos, measure_parts
+from pipeline.depth._unmapped import explain_unmapped
+from pipeline.depth.estimation import DepthLimits, VirtualBaseline, count_hinged_photos, label_parts, measure_parts
 from pipeline.depth.refusals import explain_no_depths
 from pipeline.depth.strips import measure_beside_share, measure_distances
 from pipeline.depth.tables import DepthInputs, estimate_frames, survey_depths
@@ -51,6 +52,7 @@ class OrientedMatches:
     paired: PairFacts
     matched: MatchFacts
     refined: RefineFacts
+    candidates: pa.Table | None = None  # the table `pairs`, which says why a photo has none
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,8 +106,9 @@ def transfer_depths(
     n_kept, rejected = _count_depths(folders.depths, options.methods[0])
     if not n_kept:
         raise explain_no_depths(rejected, usual_depth, plan.limits, is_adjusted=plan.cross_checked)
-    far = find_far_depths(folders.depths, plan.flight.cameras, plan.search.near_m) if plan.search else FarDepths()
-    facts = _measure_coverage(inputs, folders.depths, options.methods[0], far) | _measure_range(far, plan)
+    usual_m = _find_usual_range(plan)
+    far = find_far_depths(folders.depths, plan.flight.cameras, usual_m) if plan.search else FarDepths()
+    facts = _measure_coverage(inputs, folders.depths, options.methods[0], far) | _measure_range(far, usual_m)
     return EstimatedDepths(
         n_kept=n_kept,
         rejected=rejected,
@@ -140,9 +143,10 @@ def _plan_transfer(
     pairs = inputs.relative_poses
     errors_px = dict(zip(numpy_column(pairs, "pair_id"), numpy_column(pairs, "median_after_px"), strict=True))
     range_m = require(inputs.paired.distances).farthest_m if options.max_range_m == "auto" else options.max_range_m
+    range_factors = (inputs.paired.range_factors if options.max_range_m == "auto" else None) or {}
     search = None
     if FLIGHT in numpy_column(pairs, "mode"):
-        search = _plan_search(inputs, readable, range_m, cache)
+        search = replace(_plan_search(inputs, readable, range_m, cache), range_factors=range_factors)
         if options.max_range_m == "auto":
             range_m *= search.options.far_reach
     return DepthInputs(
@@ -156,6 +160,7 @@ def _plan_transfer(
         median_epipolar_error_px=errors_px,
         cross_checked=search is not None,
         search=search,
+        range_factors=range_factors,
     )
 
 
@@ -193,27 +198,38 @@ def _count_depths(depths: Path, method: str) -> tuple[int, dict[str, int]]:
     }
 
 
-def _measure_range(far: FarDepths, plan: DepthInputs) -> DepthFacts:
+def _find_usual_range(plan: DepthInputs) -> float:
+    """Up to which depths need no further proof, in the frame that is farthest from the scene."""
+    return (plan.search.near_m if plan.search else plan.limits.max_range_m) * max([1.0, *plan.range_factors.values()])
+
+
+def _measure_range(far: FarDepths, usual_m: float) -> DepthFacts:
     """The usual or given range, or that of the farthest kept depth beyond it."""
-    if plan.search is None:
-        return DepthFacts(range_m=plan.limits.max_range_m)
     if not far.counts:
-        return DepthFacts(range_m=plan.search.near_m)
-    return DepthFacts(range_m=two_digits(_ROUNDING_ROOM * far.farthest_m), near_m=plan.search.near_m)
+        return DepthFacts(range_m=usual_m)
+    return DepthFacts(range_m=two_digits(_ROUNDING_ROOM * far.farthest_m), near_m=usual_m)
 
 
 def _measure_coverage(inputs: OrientedMatches, depths: Path, method: str, far: FarDepths) -> DepthFacts:
     """How much of the flight became a map, how its photos lie, and the image size that residuals refer to."""
     flight = inputs.flight
-    counts = count_rows(depths, ("pair_id", "method", "kept"))
-    kept = {(pair.ref, pair.src): counts[name, method, True] for name, pair in flight.pairs.items()}
+    counts = count_rows(depths, ("pair_id", "method", "reason"))
+    kept = {(pair.ref, pair.src): counts[name, method, ""] for name, pair in flight.pairs.items()}
     far_by_pair = {(pair.ref, pair.src): far.counts[name, method] for name, pair in flight.pairs.items()}
     joints = inputs.refined.joints
     parts = measure_parts(kept, joints)
     distances_m = measure_distances(depths, method)
     cameras = [flight.cameras[pair.src] for pair in flight.pairs.values()]
     long_side_px = int(np.median([max(camera.width, camera.height) for camera in cameras]))
-    return DepthFacts(
+    unmapped = DepthFacts()
+    if inputs.candidates is not None:
+        rejected = {
+            (pair, reason): count for (pair, name, reason), count in counts.items() if reason and name == method
+        }
+        mapped = label_parts(kept, joints)
+        if causes := explain_unmapped(flight, mapped, inputs.candidates, inputs.relative_poses, rejected):
+            unmapped = DepthFacts(unmapped=causes)
+    return unmapped | DepthFacts(
         photos=inputs.n_photos,
         mapped=sum(parts),
         parts=parts,

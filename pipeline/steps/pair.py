@@ -11,11 +11,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pipeline.engine.facts import Distances, MeasuredScene, PairFacts, require
-from pipeline.flight import Flight, capture_order, numpy_column
+from pipeline.flight import Flight, capture_order, numpy_column, select
+from pipeline.geometry.arrays import Floats
 from pipeline.orientation.scene_extent import (
     ASSUMED_ABOVE_GROUND_M,
     SceneExtent,
     cover_tie_points,
+    find_own_scales,
     find_scene,
     pairing_frames,
 )
@@ -27,15 +29,21 @@ from pipeline.pairing import (
     add_connecting_pairs,
     allow_short_baselines,
     flight_distances,
+    is_forward_flight,
     join_separate_parts,
     keep_best_pairs,
     keep_consecutive_pairs,
+    pair_lone_frames,
+    select_by_own_motion,
     select_for_any_motion,
     shortest_baseline,
+    two_digits,
 )
 from pipeline.steps._pair_table import explain_exceptions, explain_no_pairs, tabulate_pairs
 
 _FORWARD = "the camera moves towards the scene"
+# The limits suit frames that are up to this factor nearer or farther than most. So hills change no pair of a survey.
+_USUAL_SCALES = 1.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,21 +87,35 @@ def choose_pairs(inputs: PairInputs, options: PairOptions) -> ChosenPairs:
     scene = find_scene(usable, inputs.flight, inputs.scene, above_ground_m)
     distances = _scale_distances(inputs.flight, scene)
     views = pairing_frames(inputs.flight, scene)
+    scales = _scale_frames(inputs.flight, scene, options)
+    range_factors = _scale_ranges(inputs.flight, distances, scales)
     rules = _set_limits(inputs.flight, views, scene, distances, options)
+    rules = replace(
+        rules,
+        baseline_factors=scales if options.baseline_m == "auto" else None,
+        range_factors=range_factors if options.max_range_m == "auto" else None,
+    )
     relaxed = _relax_limits(rules, options)
 
-    candidates, is_forward = select_for_any_motion(views, rules, relaxed.epipole_margin_px)
     if options.consecutive:
+        candidates, is_forward = select_for_any_motion(views, rules, relaxed.epipole_margin_px)
         candidates = keep_consecutive_pairs(candidates)
         causes = _label_selected(candidates, _FORWARD)
     else:
-        candidates = keep_best_pairs(candidates, views.centre, scene.distance_m)
+        candidates = select_by_own_motion(views, rules, relaxed.epipole_margin_px)
+        is_forward = is_forward_flight(candidates, rules, usable.num_rows)
+        nearer_m = scene.distance_m * np.minimum(scales[candidates.ref], scales[candidates.src])
+        candidates = keep_best_pairs(candidates, views.centre, nearer_m)
         candidates, causes = _connect_view_graph(candidates, inputs, views, relaxed)
+        if causes:
+            candidates = pair_lone_frames(candidates, views, _widen_limits(rules, inputs.flight, views, options))
+            causes = _label_selected(candidates, "one of its photos has no other pair") | causes
     if not np.any(candidates.reason == ""):
         problems = inputs.frames.filter(pc.invert(inputs.frames["usable"]))["problem"].to_pylist()
         raise explain_no_pairs(candidates, views, rules, scene, problems)
 
-    table = tabulate_pairs(candidates, numpy_column(usable, "frame_id"), explain_exceptions(candidates, rules, causes))
+    ids = numpy_column(usable, "frame_id")
+    table = tabulate_pairs(candidates, ids, explain_exceptions(candidates, rules, causes))
     ground_m = numpy_column(usable, "height_m") - scene.above_ground_m
     facts = PairFacts(
         assumed_above_ground_m=ASSUMED_ABOVE_GROUND_M if scene.is_assumed else None,
@@ -101,6 +123,8 @@ def choose_pairs(inputs: PairInputs, options: PairOptions) -> ChosenPairs:
         ground_height_m=float(np.median(ground_m)) if np.isfinite(ground_m).any() else None,
         forward_motion=is_forward or None,
     )
+    if own := {name: factor for name, factor in zip(ids, range_factors.tolist(), strict=True) if factor != 1.0}:
+        facts |= PairFacts(range_factors=own)
     return ChosenPairs(table, scene, usable.num_rows, facts)
 
 
@@ -114,6 +138,27 @@ def _scale_distances(flight: Flight, scene: SceneExtent) -> Distances:
     """The baselines and ranges that suit the distance of the scene."""
     usual = flight_distances(scene.distance_m)
     return Distances.of(cover_tie_points(usual, flight) if flight.first_poses and flight.tie_points else usual)
+
+
+def _scale_frames(flight: Flight, scene: SceneExtent, options: PairOptions) -> Floats:
+    """(n,) the factor of each frame's own distances. It is 1 for most, and for all if the user has set the height."""
+    if options.consecutive or options.above_ground_m != "auto":
+        return np.ones(len(scene.above_ground_m))
+    scales = find_own_scales(flight, scene)
+    is_usual = (scales > 1.0 / _USUAL_SCALES) & (scales < _USUAL_SCALES)
+    return np.where(is_usual, 1.0, [*map(two_digits, scales)])
+
+
+def _scale_ranges(flight: Flight, distances: Distances, scales: Floats) -> Floats:
+    """(n,) the factor of each frame's own range. That of the flight may be widened for the farthest frame."""
+    factors = np.ones(len(scales))
+    names = list(flight.logged_poses)
+    for row in np.flatnonzero(scales != 1.0):
+        own = flight_distances(scales[row] * require(distances.scene_m))
+        if ties := select(flight.tie_points, [names[row]]):
+            own = cover_tie_points(own, replace(flight, tie_points=ties))
+        factors[row] = two_digits(own["farthest_m"] / distances.farthest_m)
+    return factors
 
 
 def _set_limits(
@@ -146,6 +191,21 @@ def _relax_limits(rules: PairRules, options: PairOptions) -> PairRules:
     if (options.roi, options.epipole_margin_px) == (default.roi, default.epipole_margin_px):
         rules = replace(rules, epipole_margin_px=-np.inf)
     return rules
+
+
+def _widen_limits(rules: PairRules, flight: Flight, views: PairingFrames, options: PairOptions) -> PairRules:
+    """For a photo without a pair: whatever a flight of only its neighbours might allow. The user's limits stay."""
+    wider = replace(rules, epipole_margin_px=_relax_limits(rules, options).epipole_margin_px)
+    if options.min_overlap == PairOptions().min_overlap:
+        wider = replace(wider, min_overlap=rules.min_overlap / _USUAL_SCALES)
+    if options.baseline_m != "auto":
+        return wider
+    low_m, high_m = rules.baseline_m
+    low_m = min(
+        low_m, shortest_baseline(require(rules.scene_m), flight.logged_poses.values(), views.cameras[0].focal_px)
+    )
+    # The scale of the flight and that of the neighbours may each differ from its own.
+    return replace(wider, baseline_m=(low_m / _USUAL_SCALES**2, high_m * _USUAL_SCALES**2))
 
 
 def _connect_view_graph(

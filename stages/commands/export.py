@@ -72,6 +72,9 @@ def command(
     with_photos: Annotated[
         bool, typer.Option("--with-photos", help="A web map with reduced photos. They show more than the map.")
     ] = False,
+    max_depth: Annotated[
+        float | None, typer.Option(metavar="M", help="Of depth maps: leave out farther depths; 255 keeps KITTI's unit.")
+    ] = None,
     jobs: Annotated[
         int | None, typer.Option(min=1, help="Number of processes; default: one per core, if the memory allows.")
     ] = None,
@@ -89,7 +92,7 @@ def command(
     done = export_product(
         run, to, product=product, crs=crs, cell=cell, interval=interval, max_quality=max_quality, overwrite=overwrite,
         jobs=choose_jobs(jobs), scheduler=scheduler, strict=strict, area=area, base=base, lossless=lossless,
-        index=index, classes=classes, with_photos=with_photos,
+        index=index, classes=classes, with_photos=with_photos, max_depth=max_depth,
     )  # fmt: skip
     remark = warn_of_verdict(done.verdict)
     fields = asdict(done) | result_fields(done.verdict)
@@ -111,6 +114,7 @@ def export_product(
     index: str | None = None,
     classes: str | int | Sequence[int] | None = None,
     with_photos: bool = False,
+    max_depth: float | None = None,
     overwrite: bool = False,
     jobs: int = 1,
     scheduler: str | None = None,
@@ -123,7 +127,7 @@ def export_product(
     def write(path: Path) -> Export:
         request = check_request(
             run, path, product, crs, cell, interval, max_quality, area=area, base=base, lossless=lossless, index=index,
-            classes=classes, with_photos=with_photos,
+            classes=classes, with_photos=with_photos, max_depth=max_depth,
         )  # fmt: skip
         request.check_unit(RunFolder(run).facts.ingest)
         if strict:
@@ -198,7 +202,7 @@ def _list_requests(folder: RunFolder, configuration: Configuration) -> list[Expo
             folder.root, to, file.product, file.crs, file.cell, file.interval, file.max_quality,
             area=Path(area) if area else None, base=file.base, lossless=file.lossless, index=file.index,
             classes=file.classes,
-            with_photos=file.with_photos,
+            with_photos=file.with_photos, max_depth=file.max_depth,
         )  # fmt: skip
         needed = {Product.DENSE: "dense", Product.CAMERA: "refine"}.get(request.product, "fuse")
         if needed not in configuration.sections and not request.is_model:

@@ -254,7 +254,13 @@ class Exporter:
                 hint=f"epitransfer run --out {quote(self._run)}",
             )  # fmt: skip
         photos, count = request.format.write(
-            self._run, request.to, mapped, overwrite=overwrite, verdict=self._verdict, provenance=provenance
+            self._run,
+            request.to,
+            mapped,
+            overwrite=overwrite,
+            verdict=self._verdict,
+            provenance=provenance,
+            max_depth_m=request.max_depth_m,
         )
         return f"{pluralize(count, 'depth')} in {pluralize(photos, 'photo')}"
 

@@ -43,6 +43,7 @@ class ExportRequest:
     index: Index | None = None
     classes: tuple[PointClass, ...] = ()  # of the points to write; none for all
     with_photos: bool = False  # of a web map
+    max_depth_m: float | None = None  # of depth maps
 
     @property
     def format(self) -> ExportFormat:
@@ -94,6 +95,7 @@ def check_request(
     index: str | None = None,
     classes: str | int | Sequence[int] | None = None,
     with_photos: bool = False,
+    max_depth: float | None = None,
 ) -> ExportRequest:
     """The request with these options; raises a UsageError if one is invalid or has no meaning for the product."""
     check_destination(run, to)
@@ -109,7 +111,7 @@ def check_request(
         to, chosen, crs, cell_m, levels, max_quality, area, parse_base(base) if is_volumes else None, lossless,
         Index(index if index in list(Index) else Index.NDVI) if chosen is Product.INDEX or is_site else None,
         () if classes is None else parse_classes(classes),
-        with_photos=with_photos,
+        with_photos=with_photos, max_depth_m=max_depth,
     )  # fmt: skip
     contours, is_map = request.product is Product.CONTOURS, request.product not in (Product.CAMERA, Product.REPORT)
     is_tiles = request.format.kind is FormatKind.TILES
@@ -137,6 +139,8 @@ def check_request(
         ("--index", index, index in list(Index), ", ".join(Index)),
         ("--classes", classes, takes_classes, "this option only with --product points or dense, in a format of points"),
         ("--lossless", lossless or None, is_photo, "this option only for the orthophoto in a .tif file"),
+        ("--max-depth", max_depth, chosen is Product.DEPTHS, "this option only with --product depths"),
+        ("--max-depth", max_depth, (max_depth or 0.0) > 0.0, "metres above 0"),
         ("--with-photos", with_photos or None, is_site, "this option only with --product webmap"),
     )
     for option, value, valid, expected in checks:

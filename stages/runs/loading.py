@@ -66,7 +66,7 @@ def resolve_nearest(context: Context, setting: float | str) -> float:
 
 def resolve_farthest(context: Context, setting: float | str) -> float:
     """A setting in metres; for "auto" the farthest distance that `pair` found."""
-    return require(context.facts_of(PairFacts).distances).farthest_m if setting == "auto" else float(setting)
+    return context.facts_of(PairFacts).farthest_m if setting == "auto" else float(setting)
 
 
 def load_date(context: Context) -> date | None:

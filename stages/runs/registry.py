@@ -70,7 +70,7 @@ _STAGES = (
     ),
     Stage(
         "pair",
-        10,
+        11,
         settings.PairConfig,
         ("frames", "cameras", *_ORIENTATION),
         ("pairs",),
@@ -103,7 +103,7 @@ _STAGES = (
     ),
     Stage(
         "depth",
-        16,
+        17,
         settings.DepthConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "matches", "relative_poses", "images",
          "features"),

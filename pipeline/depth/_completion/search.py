@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -45,6 +45,11 @@ class SearchPlan:
     cache: Path | None
     near_m: float  # Beyond this range, a depth needs a third photo
     options: CompletionOptions = COMPLETION_OPTIONS
+    range_factors: Mapping[str, float] = field(default_factory=dict)  # By frame: of its own `near_m`, unless it is 1
+
+    def find_near_m(self, ref: str) -> float:
+        """That of one frame."""
+        return self.near_m * self.range_factors.get(ref, 1.0)
 
     def subset(self, refs: Sequence[str]) -> SearchPlan:
         """The plan for some ref frames."""
@@ -121,7 +126,7 @@ class CornerSearch:
         """The rows of the corners that neither their own pairs hold, nor a track. Far ones need their own proof."""
         is_tracked = nearest_pixels(self.plan.tracked.get(ref, np.zeros((0, 2))), corners.pixels, 0.0)[0] >= 0
         range_m = np.linalg.norm(self._flight.cameras[ref].rays(corners.pixels), axis=1) / corners.inverse_depth
-        is_held = is_tracked & (range_m < self.plan.near_m)
+        is_held = is_tracked & (range_m < self.plan.find_near_m(ref))
         return np.flatnonzero(~is_held & (corners.count_places(paired_places) < self._options.well_held))
 
     def _centres(self, frames: Sequence[str]) -> Floats:

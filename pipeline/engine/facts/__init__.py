@@ -3,7 +3,7 @@
 The keys of later stages are digests of these facts. Runs of earlier versions lack some, so each has a default.
 """
 
-from pipeline.engine.facts._depth import DepthFacts
+from pipeline.engine.facts._depth import DepthFacts, Loss, UnmappedPhoto
 from pipeline.engine.facts._fuse import FuseFacts, LoosePiece, MapAccuracy, MapPart, PointFacts
 from pipeline.engine.facts._ingest import (
     Cause,
@@ -102,6 +102,7 @@ __all__ = [
     "LengthFit",
     "LengthResidual",
     "LoosePiece",
+    "Loss",
     "MapAccuracy",
     "MapPart",
     "MapRegistration",
@@ -141,6 +142,7 @@ __all__ = [
     "TerrainFacts",
     "TileState",
     "TileUse",
+    "UnmappedPhoto",
     "UnusedInputs",
     "require",
 ]

@@ -2,7 +2,24 @@
 
 from __future__ import annotations
 
-from pipeline.engine.facts._records import StageFacts
+from enum import StrEnum
+
+from pipeline.engine.facts._records import Facts, StageFacts
+
+
+class Loss(StrEnum):
+    """What a photo without depths lacks."""
+
+    PAIRS = "pairs"
+    MATCHES = "matches"
+    DEPTHS = "depths"
+
+
+class UnmappedPhoto(Facts):
+    """Why a usable photo is not in the map."""
+
+    loss: Loss
+    text: str
 
 
 class DepthFacts(StageFacts):
@@ -20,3 +37,4 @@ class DepthFacts(StageFacts):
     scale_sigma: float | None = None  # of all depths together, as a share; see `CommonScale`
     range_m: float | None = None  # no kept depth is farther from its camera
     near_m: float | None = None  # the usual range, if confirmed depths lie beyond it
+    unmapped: dict[str, UnmappedPhoto] | None = None  # by frame

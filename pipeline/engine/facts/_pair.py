@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pipeline.engine.facts._records import Facts, StageFacts
+from pipeline.engine.facts._records import Facts, StageFacts, require
 
 
 class Distances(Facts):
@@ -24,3 +24,10 @@ class PairFacts(StageFacts):
     distances: Distances | None = None
     ground_height_m: float | None = None  # None without level ground
     forward_motion: bool | None = None
+    # By frame, of those that are much nearer to the scene than most, or much farther: their range over `farthest_m`.
+    range_factors: dict[str, float] | None = None
+
+    @property
+    def farthest_m(self) -> float:
+        """The range of the farthest frame."""
+        return require(self.distances).farthest_m * max([1.0, *(self.range_factors or {}).values()])

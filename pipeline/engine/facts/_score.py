@@ -84,12 +84,18 @@ class MapRegistration(Facts):
     span: float | None = None  # the share of the map between the points that the reference covers; see `measure_span`
     ground_span: float | None = None  # the same for those on ground and roofs
     within_bound_m: float | None = None  # see `bound_within_error`
+    is_steep: bool | None = None  # True if steep faces, and not crowns, are why no ground or roofs were compared
     problem: str | None = None  # why the map is not registered
 
     @property
     def is_by_crowns(self) -> bool:
         """Whether no ground or roofs were compared. Crowns show a place, but no shape."""
         return self.remaining is not None and not self.remaining.heights.n
+
+    @property
+    def compared(self) -> str:
+        """What map and reference have in common."""
+        return "steep ground" if self.is_steep else "crowns" if self.is_by_crowns else "ground"
 
 
 class BaselineModel(Facts):

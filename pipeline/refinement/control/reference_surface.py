@@ -204,6 +204,12 @@ class ReferenceSurface:
         noise_m = max(smoothest_m / _SMOOTHEST_SIGMAS, _LEAST_NOISE * _SIGMA_SHARE * self.distance_m)
         return fit_heights(near).scatter < OUTLIER_SIGMAS * noise_m
 
+    def is_steep(self, points: Floats) -> Bools:
+        """(n,) whether the returns around points (n, 3) form a face that is too steep to compare heights on."""
+        _, normal, spread_m2 = fit_normals(self._returns[self._tree_3d.query(points, _CLEAR)[1]])
+        is_thin = spread_m2[:, 1] > _THIN**2 * spread_m2[:, 0]
+        return np.asarray(is_thin & (np.hypot(*normal[:, :2].T) > _STEEPEST * np.abs(normal[:, 2])))
+
     def _is_smooth(self, planes: HeightPlanes) -> Bools:
         """(n,) whether planes through returns are ground or roofs."""
         return np.asarray((planes.scatter < OUTLIER_SIGMAS * self._noise_m) & (np.hypot(*planes.slope.T) < _STEEPEST))

@@ -92,6 +92,7 @@ class Registration:
     survey_sigma_m: Floats = field(default_factory=lambda: np.zeros(0))  # (m,) of its heights under them
     upward: Floats = field(default_factory=lambda: np.zeros((0, 3)))  # (m, 3) minus its slope there, and 1
     outlier_share: float = 0.0  # of the points over clear ground and roofs; `measured_rows` has the others
+    is_steep: bool = False  # whether it lacks ground and roofs because most points lie on steep faces
 
     def measure_height(self) -> tuple[float, float]:
         """How far the compared ground lies above the survey, and its sigma, m."""
@@ -176,7 +177,7 @@ def _fit_from(
     if (found and found.fits) or _has_open_ground(beside := surface.compare(moved, covariance)):
         return found
 
-    # In a wood, the crowns are all that both show.
+    # In a wood, the crowns are all that both show. A rock face has no heights to compare either.
     of_forms = forms.covariance.copy()
     of_forms[:3, :3] += _spread_of_rivals(surface.find_rivals(moved), np.eye(3)[UP:])
     radius_m = np.linalg.norm(around_m[:, :2].std(axis=0))
@@ -185,6 +186,7 @@ def _fit_from(
     return Registration(
         middle_m, around_m, 0.0, similarity, of_forms, similarity[:3], of_forms[:3, :3], np.zeros(0), np.zeros(0),
         rough_left_m=beside.above_m[beside.covered & ~beside.on_wall] - forms.growth_m,
+        is_steep=bool(2 * surface.is_steep(moved[beside.covered]).sum() > beside.covered.sum()),
     )  # fmt: skip
 
 

@@ -14,6 +14,7 @@ from pipeline.engine.facts import Loss, UnmappedPhoto
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.flight import Flight
 
+_COLUMNS = ("pair_id", "ref_frame_id", "src_frame_id", "view_angle_deg", "overlap", "reason")
 _Row = dict[str, Any]
 
 
@@ -28,7 +29,7 @@ def explain_unmapped(
     if not (lost := [name for name in flight.logged_poses if name not in mapped]):
         return {}
     rows_of: dict[str, list[_Row]] = {name: [] for name in lost}
-    for row in candidates.select(["pair_id", "ref_frame_id", "src_frame_id", "baseline_m", "reason"]).to_pylist():
+    for row in candidates.select(_COLUMNS).to_pylist():
         for name in rows_of.keys() & {row["ref_frame_id"], row["src_frame_id"]}:
             rows_of[name].append(row)
     inliers = dict(zip(*(relative_poses[column].to_pylist() for column in ("pair_id", "n_inliers")), strict=True))
@@ -51,9 +52,9 @@ def _explain_photo(
 
 
 def _describe_nearest(flight: Flight, name: str, rows: list[_Row]) -> str:
-    """The rule that its best candidate breaks; a hover's short baselines hide the others."""
+    """The rule that its best candidate breaks. The overlap is known only of those that keep to all other rules."""
     if rows:
-        nearest = min(rows, key=lambda row: (row["reason"].startswith("baseline"), row["baseline_m"]))
+        nearest = min(rows, key=lambda row: (row["overlap"] is None, -(row["overlap"] or 0.0), row["view_angle_deg"]))
         other = nearest["src_frame_id" if nearest["ref_frame_id"] == name else "ref_frame_id"]
         return f"with {other}, {nearest['reason']}"
     others = np.array([pose.centre for other, pose in flight.logged_poses.items() if other != name])

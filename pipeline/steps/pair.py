@@ -201,11 +201,14 @@ def _widen_limits(rules: PairRules, flight: Flight, views: PairingFrames, option
     if options.baseline_m != "auto":
         return wider
     low_m, high_m = rules.baseline_m
-    low_m = min(
-        low_m, shortest_baseline(require(rules.scene_m), flight.logged_poses.values(), views.cameras[0].focal_px)
+    # As a share of the distance, the farthest frame can use the shortest baseline.
+    scale = float(require(rules.baseline_factors).max())
+    shortest_m = shortest_baseline(
+        scale * require(rules.scene_m), flight.logged_poses.values(), views.cameras[0].focal_px
     )
-    # The scale of the flight and that of the neighbours may each differ from its own.
-    return replace(wider, baseline_m=(low_m / _USUAL_SCALES**2, high_m * _USUAL_SCALES**2))
+    # The scales of the flight, of the neighbours and of the other photo may each differ from its own.
+    room = _USUAL_SCALES**3
+    return replace(wider, baseline_m=(min(low_m, shortest_m / scale) / room, high_m * room))
 
 
 def _connect_view_graph(

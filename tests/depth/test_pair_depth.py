@@ -123,3 +123,17 @@ def test_a_wrong_focal_length_is_in_the_sigmas_if_its_accuracy_is_given(given: d
 def test_invalid_choices_are_named(given: dict, choice: dict, named: str) -> None:
     with pytest.raises(UsageError, match=named):
         depth_from_pair(**given | choice)
+
+
+@pytest.mark.parametrize(
+    ("convert", "words"),
+    [(np.linalg.inv, "cam_from_world"), (lambda matrix: matrix * (1, -1, -1, 1), "OpenGL")],
+)
+def test_poses_in_another_convention_are_named(given: dict, convert, words: str) -> None:
+    poses = {
+        name: convert(np.vstack([np.column_stack([given[name].rotation, given[name].centre]), (0, 0, 0, 1)]))
+        for name in ("ref_pose", "src_pose")
+    }
+    with pytest.raises(EmptyResultError) as raised:
+        depth_from_pair(**given | poses)
+    assert words in raised.value.found

@@ -5,6 +5,7 @@ import json
 import cv2
 import numpy as np
 import pandas as pd
+import pyarrow.parquet as pq
 import pytest
 
 from pipeline.engine.errors import InputError
@@ -69,3 +70,13 @@ def test_an_unknown_photo_is_an_error(small_run):
 @pytest.mark.parametrize(("deepest_m", "units"), [(0.0, 256), (255.99, 256), (256.0, 128), (3000.0, 16)])
 def test_the_largest_depth_fits_into_16_bits(deepest_m, units):
     assert _choose_units(deepest_m) == units
+
+
+def test_farther_depths_are_left_out_and_counted(small_run, tmp_path):
+    depths_m = pq.read_table(small_run / "observations")["depth_m"].to_numpy()
+    limit_m = round(float(np.median(depths_m)), 1)
+    done = epitransfer("export", small_run, "--product", "depths", "--to", tmp_path / "a", "--max-depth", limit_m)
+    assert f"left out {np.sum(depths_m.astype(float) > limit_m)} of {len(depths_m)} depths" in done.stderr
+    deepest_m = max(read(tmp_path / "a", "depth", file.stem).max() for file in (tmp_path / "a/depth").iterdir())
+    assert deepest_m == pytest.approx(limit_m, abs=0.05)
+    assert epitransfer("export", small_run, "--to", tmp_path / "a.laz", "--max-depth", 9).returncode == 2

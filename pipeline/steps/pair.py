@@ -200,15 +200,13 @@ def _widen_limits(rules: PairRules, flight: Flight, views: PairingFrames, option
         wider = replace(wider, min_overlap=rules.min_overlap / _USUAL_SCALES)
     if options.baseline_m != "auto":
         return wider
-    low_m, high_m = rules.baseline_m
     # As a share of the distance, the farthest frame can use the shortest baseline.
     scale = float(require(rules.baseline_factors).max())
     shortest_m = shortest_baseline(
         scale * require(rules.scene_m), flight.logged_poses.values(), views.cameras[0].focal_px
     )
-    # The scales of the flight, of the neighbours and of the other photo may each differ from its own.
-    room = _USUAL_SCALES**3
-    return replace(wider, baseline_m=(min(low_m, shortest_m / scale) / room, high_m * room))
+    # The scale of the flight and that of the neighbours may each differ from its own. The overlap limits long ones.
+    return replace(wider, baseline_m=(min(rules.baseline_m[0], shortest_m / scale) / _USUAL_SCALES**2, np.inf))
 
 
 def _connect_view_graph(

@@ -82,7 +82,7 @@ def collect_flight(dataset: FlightDataset, flight: RunPoints, crs: str | None, n
     """Adds or replaces a flight, with the `name` of its card; returns what was done."""
     folder, verdict = flight.folder, flight.folder.judgement
     if verdict and verdict.needs_warning:
-        say(f"warning: {flight.flight_id}: {verdict.describe()}")
+        say(f"warning: {name or flight.flight_id}: {verdict.describe()}")
     errors = assess(folder.facts)
     key = digest_json([digest_results(folder), verdict_fields(verdict), errors.to_json()])
     held_name = dataset.rows.get(flight.flight_id, {}).get("name")

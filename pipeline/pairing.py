@@ -239,8 +239,9 @@ def select_pairs(frames: PairingFrames, rules: PairRules) -> PairCandidates:
     # The first block is empty, so that a flight without candidates has columns too.
     blocks = [_evaluate_pairs(frames, np.empty((0, 2), np.int64), rules)]
     factors = np.ones(1) if rules.baseline_factors is None else rules.baseline_factors
-    room = rules.report_factor
-    for near in pairs_within_distance(frames.centre, low * factors.min() / room, high * factors.max() * room):
+    shortest_m = low * factors.min(initial=1.0) / rules.report_factor
+    longest_m = high * factors.max(initial=1.0) * rules.report_factor
+    for near in pairs_within_distance(frames.centre, shortest_m, longest_m):
         pairs = near if rules.baseline_factors is None else _select_near_limits(frames, near, rules)
         parts = (pairs[start : start + _BLOCK] for start in range(0, len(pairs), _BLOCK))
         blocks += [_evaluate_pairs(frames, part, rules) for part in parts]

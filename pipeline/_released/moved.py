@@ -123,6 +123,7 @@ MOVED = {
     "pipeline.orientation.clock": "pipeline.orientation.timing.clock",
     "pipeline.orientation.links:read_features": "pipeline._released.functions",
     "pipeline.orientation.masks": "pipeline.images.masks",
+    "pipeline.orientation.model:orient": "pipeline._released.orientation",
     "pipeline.orientation.oriented_tables:orient_frames": "pipeline._released.work",
     "pipeline.orientation.pose_graph:average_rotations": "pipeline._released.orientation",
     "pipeline.orientation.reconstruction:Reconstruction.list_track_links": "pipeline._released.orientation",

@@ -12,9 +12,9 @@ import pyarrow.compute as pc
 
 from pipeline._released.orientation import MatchedRays, measure_pair
 from pipeline.engine.errors import MissingInformationError
-from pipeline.engine.findings import WRONG_SIGMAS
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight
+from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import epipolar_arc_distance
@@ -181,10 +181,10 @@ def estimate_attitude_offset(pairs: Sequence[MatchedRays]) -> AttitudeOffset | N
     sigma_rad = max(float(np.median(misses)), LINK_SIGMA_RAD)
     turn = vector_from_rotation(rotation)
     information = (len(seen) * np.eye(3) - seen.T @ seen) / sigma_rad**2
-    is_large = np.linalg.norm(turn) > max(_WRONG_RAD, WRONG_SIGMAS * sigma_rad)
+    is_large = np.linalg.norm(turn) > max(_WRONG_RAD, BLUNDER_SIGMAS * sigma_rad)
     return AttitudeOffset(
         rotation,
-        certain=bool(is_large and turn @ information @ turn > WRONG_SIGMAS**2),
+        certain=bool(is_large and turn @ information @ turn > BLUNDER_SIGMAS**2),
         complete=bool(np.linalg.eigvalsh(information)[0] > _WRONG_RAD**-2),
     )
 

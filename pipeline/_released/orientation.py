@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
 
-from pipeline.engine.findings import WRONG_SIGMAS
+from pipeline.engine.work import Work
+from pipeline.flight import Flight
+from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.epipolar import EpipolarResiduals, intersect_rays
 from pipeline.geometry.matches import MatchRays
@@ -18,6 +20,7 @@ from pipeline.geometry.rotations import rotation_from_vector, vector_from_rotati
 from pipeline.orientation import reconstruction
 from pipeline.orientation.global_positioning import FreeNetwork, position_cameras
 from pipeline.orientation.links import Link, unit_vectors
+from pipeline.orientation.model import Orientation, orient_again, orient_photos
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.placement import fit_placement, place_poses
 from pipeline.orientation.rotation_averaging import average_relative_rotations
@@ -152,7 +155,7 @@ def average_rotations(ends: Ints, links: Sequence[Link]) -> Floats:
     """(n, 3, 3) rotations from connected cameras to the axes of the first; `ends` (m, 2) count the photos from 0."""
     renumbered = [replace(link, ref=ref, src=src) for link, (ref, src) in zip(links, ends.tolist(), strict=True)]
     # Runs remove wrong links afterwards. Here, they lose their votes.
-    is_wrong = average_relative_rotations(renumbered).residuals > WRONG_SIGMAS
+    is_wrong = average_relative_rotations(renumbered).residuals > BLUNDER_SIGMAS
     judged = [replace(link, n_matches=1) if wrong else link for link, wrong in zip(renumbered, is_wrong, strict=True)]
     rotation = average_relative_rotations(judged).rotation
     return rotation[0].T @ rotation
@@ -167,3 +170,16 @@ def list_track_links(self: reconstruction.Reconstruction) -> list[Link]:
     """The links with one pixel for each feature."""
     both = zip(self.links, reconstruction.list_ties(self.log, self.links), strict=True)
     return [replace(link, ref_px=ties.pixels[:, 0], src_px=ties.pixels[:, 1]) for link, ties in both]
+
+
+def orient(
+    context: Work,
+    log: Flight,
+    options: OrientationOptions = ALL_RULES,
+    revise_lenses: Callable[[Orientation], Flight | None] = lambda _: None,
+) -> Orientation:
+    """As `orient_photos`; and again as long as `revise_lenses` gives the flight with other lenses."""
+    oriented = orient_photos(context, log, options)
+    while (revised := revise_lenses(oriented.result)) is not None:
+        oriented = orient_again(oriented, revised)
+    return oriented.result

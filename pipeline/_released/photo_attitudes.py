@@ -14,7 +14,7 @@ from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.ingest_tables import IngestTables
 from pipeline.orientation.log_checks import SOURCE
-from pipeline.orientation.model import orient
+from pipeline.orientation.model import orient_photos
 from pipeline.orientation.oriented_tables import admit_without_attitude
 from pipeline.orientation.view_graph import split_parts
 from pipeline.readers.photos.dji_tags import PhotoAttitude
@@ -48,7 +48,7 @@ def find_missing_attitudes(
 
 def reconstruct(context: Context, flight: Flight, names: Sequence[str]) -> list[Reconstruction]:
     """Matches neighbouring photos, given in order of time, and reconstructs their poses by connected group."""
-    found = orient(context, flight.subset(names))
+    found = orient_photos(context, flight.subset(names)).result
     poses = found.flight.start_poses().values()
     centres, rotations = np.array([pose.centre for pose in poses]), np.array([pose.rotation for pose in poses])
     parts = split_parts([one.link for one in found.links], len(names))

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 import numpy as np
 
 from pipeline.engine.facts import FlightShift
-from pipeline.engine.findings import WRONG_SIGMAS
+from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import MeasuredPose
@@ -49,6 +49,6 @@ def find_flight_shifts(
         shift_m = difference @ solution
         stated_m = np.hypot(receivers_m[0], receivers_m[number])
         sigma_m = np.sqrt(stated_m**2 + noise_m**2 * np.diag(difference @ inverse @ difference.T))
-        if np.any(np.abs(shift_m) > WRONG_SIGMAS * sigma_m):
+        if np.any(np.abs(shift_m) > BLUNDER_SIGMAS * sigma_m):
             photos = [names[flights[k][0]] for k in (0, number)]
             yield FlightShift(photos=photos, shift_m=shift_m.round(3).tolist(), has_rtk=bool(stated_m[0] < RTK_M))

@@ -10,7 +10,6 @@ from functools import partial
 from pathlib import PurePosixPath
 
 from pipeline.engine.facts import IngestFacts, Origin, PlacedBy
-from pipeline.engine.findings import LEVELLING_POINTS
 from pipeline.engine.progress import format_length, list_first, pluralize
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geodesy.vertical_datums import UNKNOWN
@@ -21,6 +20,8 @@ from pipeline.georeferencing.position_sources import Preference
 from pipeline.readers.photos.dji_tags import PositionTrust
 from pipeline.readers.photos.photo_records import PhotoRecord, group_notes
 
+# Three control points place a map, and the fourth checks them.
+_CHECKING_POINTS = 4
 _join_first = partial(list_first, separator="; ")
 
 
@@ -140,7 +141,7 @@ def describe_placement(found: IngestTables, facts: IngestFacts) -> Iterator[str]
     if placement.by is PlacedBy.CONTROL_POINTS:
         if placement.in_row:
             yield f"the control points lie in a row, so across it the map is levelled by {by}"
-        if placement.points <= LEVELLING_POINTS:
+        if placement.points < _CHECKING_POINTS:
             yield f"only {placement.points} control points place the map, so a wrong one may pass; add more"
     elif not placement.is_tilt_logged:
         yield f"the map is levelled by {by}, to about {placement.tilt_sigma_deg:.1f} deg"

@@ -9,10 +9,10 @@ from pathlib import PurePath
 import numpy as np
 
 from pipeline.engine.errors import InputError
-from pipeline.engine.findings import DOUBTFUL_SIGMAS
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geodesy.vertical_datums import TAKEOFF, UNKNOWN
+from pipeline.geometry._significance import SYSTEMATIC_SIGMAS
 from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.offers import Offer, TimingSigmas
 from pipeline.georeferencing.photo_heights import best_height_datum
@@ -89,8 +89,8 @@ def _compare(winner: str, offered: _Offered) -> str:
     apart_m = np.array([_subtract_m(*pair) for pair in offered])
     sigmas_m = [np.hypot(_total_sigmas_m(one, offer), _total_sigmas_m(one, one.position)) for one, offer in offered]
     sigmas = np.max(np.abs(apart_m) / np.maximum(sigmas_m, 0.01), axis=1)
-    is_general = np.median(sigmas) > DOUBTFUL_SIGMAS
-    rows = np.flatnonzero(sigmas > (DOUBTFUL_SIGMAS if is_general else _SIGMAS_OF_ONE))
+    is_general = np.median(sigmas) > SYSTEMATIC_SIGMAS
+    rows = np.flatnonzero(sigmas > (SYSTEMATIC_SIGMAS if is_general else _SIGMAS_OF_ONE))
     if not len(rows):
         return ""
     level_m = float(np.median(np.linalg.norm(apart_m[rows, :2], axis=1)))

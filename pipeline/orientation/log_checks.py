@@ -12,10 +12,10 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import OverruledPoses
-from pipeline.engine.findings import WRONG_SIGMAS
 from pipeline.engine.progress import pluralize
 from pipeline.flight import OFFSET_SIGMAS, camera_pose_row
 from pipeline.geodesy.enu import EnuFrame
+from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import (
@@ -123,10 +123,10 @@ def judge_log(found: Orientation, options: OrientationOptions = ALL_RULES) -> di
     for name, pose in first.items():
         given, offset = logged[name], logged[name].rotation.T @ pose.rotation
         sigma_rad = np.hypot(np.hypot(given.own.gimbal_rad, given.common.gimbal_rad), attitude_sigmas(found, name))
-        limit_rad = np.maximum(np.radians(options.wrong_angle_deg), WRONG_SIGMAS * sigma_rad)
+        limit_rad = np.maximum(np.radians(options.wrong_angle_deg), BLUNDER_SIGMAS * sigma_rad)
         tilt = not tilt_errors(pose.rotation[None], given.rotation[None])[0] < limit_rad[1:].max()
         yaw = tilt or abs(_yaw_error(pose, given)) > limit_rad[0]
-        least_m = max(options.wrong_position_share * pose.distance_m, WRONG_SIGMAS * given.common.position_m.max())
+        least_m = max(options.wrong_position_share * pose.distance_m, BLUNDER_SIGMAS * given.common.position_m.max())
         position = found.loose or not off_m[name] <= max(_TIMES_USUAL * usual_m, least_m)
         verdicts[name] = LogVerdict(bool(yaw), tilt, bool(position), offset, off_m[name])
     return verdicts

@@ -7,8 +7,8 @@ from itertools import compress
 
 import numpy as np
 
-from pipeline.engine.findings import WRONG_SIGMAS
 from pipeline.flight import Flight
+from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.rotations import vector_from_rotation
 from pipeline.orientation.links import Link, pixel_size
 from pipeline.orientation.parts import has_pose, stack_poses
@@ -65,7 +65,7 @@ def contradicts_attitudes(model: Flight) -> bool:
     """Whether a first pose is turned further from the logged one than the sigmas of the log allow."""
     for name, first in model.first_poses.items():
         logged = model.logged_poses[name]
-        yaw_rad, *tilt_rad = WRONG_SIGMAS * np.hypot(logged.own.gimbal_rad, logged.common.gimbal_rad)
+        yaw_rad, *tilt_rad = BLUNDER_SIGMAS * np.hypot(logged.own.gimbal_rad, logged.common.gimbal_rad)
         turn = vector_from_rotation(first.rotation @ logged.rotation.T)
         if abs(turn[2]) > yaw_rad or np.linalg.norm(turn[:2]) > max(tilt_rad):
             return True
@@ -93,5 +93,5 @@ def _is_explained(points: LinkPoints, log: Flight, ref_name: str, src_name: str)
     sigma_rad = np.hypot(turn_rad, shift_m / points.distance.distance_m if points.distance else 0.0)
     # A turn towards the other camera hardly makes the rays miss each other.
     off_rad = np.linalg.norm(vector_from_rotation(ref.rotation @ points.link.ref_from_src @ src.rotation.T))
-    is_near = off_rad < WRONG_SIGMAS * turn_rad + LINK_SIGMA_RAD
-    return bool(is_near and points.error_rad < min(WRONG_SIGMAS * sigma_rad, LINK_SIGMA_RAD))
+    is_near = off_rad < BLUNDER_SIGMAS * turn_rad + LINK_SIGMA_RAD
+    return bool(is_near and points.error_rad < min(BLUNDER_SIGMAS * sigma_rad, LINK_SIGMA_RAD))

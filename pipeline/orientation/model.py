@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import numpy as np
@@ -67,48 +67,61 @@ class Orientation:
     is_log_kept: bool = False  # Whether the log is confirmed against a whole model, whose links these are
 
 
-def orient(
-    context: Work,
-    log: Flight,
-    options: OrientationOptions = ALL_RULES,
-    revise_lenses: Callable[[Orientation], Flight | None] = lambda _: None,
-) -> Orientation:
+@dataclass(frozen=True, slots=True)
+class OrientedModel:
+    """An orientation, with what another one can start from if the lenses change."""
+
+    result: Orientation
+    graph: ViewGraph
+    model: Reconstruction | None = None  # None if the photos have confirmed the log at once
+
+
+def orient_photos(work: Work, log: Flight, options: OrientationOptions = ALL_RULES) -> OrientedModel:
     """Orients a flight whose frames are in order of time; rotations and positions that were not logged are NaN.
 
-    `revise_lenses` gives the flight with other lenses if an orientation contradicts the given ones, and else None.
     The steps have the numbers of `docs/orientation.md`.
     """
-    model = None
-    while True:
-        # 1 and 2: features and view graph.
-        if model is None:
-            graph = ViewGraph.of(context, log, options)
-            graph.link_in_sequence()
-            graph.link_across_strips()
-        if (found := _confirm_log(graph, log)) is None:
-            # 3: rotation averaging and global positioning.
-            if model:
-                model = change_lenses(graph, model, log)
-            else:
-                model = prefer_plain_model(graph, start_reconstruction(graph, log))
-            # 4 to 8: matching, resection, triangulation, bundle adjustment and filters.
-            model = _grow_model(graph, model)
-            # 9: absolute orientation.
-            found = _place_model(context, model, options)
-            if found.loose and model.noise_m:
-                # Positions that wander slowly fit each link. Only the whole model shows that they cannot hold it.
-                model = _grow_model(graph, _adjust(graph, replace(model, noise_m={})))
-                found = _place_model(context, model, options)
-            # 10: checks of the log and of the lenses.
-            if contradicts_attitudes(found.flight) and (explained := find_explained_links(model.links, log)):
-                found = replace(_keep_log(log, explained), is_repeated=model.is_repeated, is_log_kept=True)
-            found = replace(found, unfit_share=measure_unfit_share(model, graph.list_links(), options))
-        found = replace(found, undecoded={list(log.logged_poses)[k]: why for k, why in graph.undecoded.items()})
-        if (revised := revise_lenses(found)) is None:
-            return found
-        if not (model and model.poses) or revised.logged_poses.keys() != log.logged_poses.keys():
-            model = None
-        log = revised
+    # 1 and 2: features and view graph.
+    graph = ViewGraph.of(work, log, options)
+    graph.link_in_sequence()
+    graph.link_across_strips()
+    if confirmed := _confirm_log(graph, log):
+        return OrientedModel(confirmed, graph)
+    # 3: rotation averaging and global positioning.
+    start = prefer_plain_model(graph, start_reconstruction(graph, log))
+    return _complete_model(graph, start, log)
+
+
+def orient_again(earlier: OrientedModel, log: Flight) -> OrientedModel:
+    """Orients a flight whose lenses have changed. If it has the same photos, it goes on from the earlier model."""
+    graph, model = earlier.graph, earlier.model
+    if not (model and model.poses) or log.logged_poses.keys() != model.log.logged_poses.keys():
+        return orient_photos(graph.context, log, graph.options)
+    if confirmed := _confirm_log(graph, log):
+        return replace(earlier, result=confirmed)
+    return _complete_model(graph, change_lenses(graph, model, log), log)
+
+
+def _complete_model(graph: ViewGraph, start: Reconstruction, log: Flight) -> OrientedModel:
+    options = graph.options
+    # 4 to 8: matching, resection, triangulation, bundle adjustment and filters.
+    model = _grow_model(graph, start)
+    # 9: absolute orientation.
+    result = _place_model(graph.context, model, options)
+    if result.loose and model.noise_m:
+        # Positions that wander slowly fit each link. Only the whole model shows that they cannot hold it.
+        model = _grow_model(graph, _adjust(graph, replace(model, noise_m={})))
+        result = _place_model(graph.context, model, options)
+    # 10: check of the log.
+    if contradicts_attitudes(result.flight) and (explained := find_explained_links(model.links, log)):
+        result = replace(_keep_log(log, explained), is_repeated=model.is_repeated, is_log_kept=True)
+    unfit_share = measure_unfit_share(model, graph.list_links(), options)
+    return OrientedModel(replace(result, unfit_share=unfit_share, undecoded=_list_undecoded(graph, log)), graph, model)
+
+
+def _list_undecoded(graph: ViewGraph, log: Flight) -> dict[str, str]:
+    names = list(log.logged_poses)
+    return {names[photo]: why for photo, why in graph.undecoded.items()}
 
 
 def _grow_model(graph: ViewGraph, model: Reconstruction) -> Reconstruction:
@@ -145,12 +158,12 @@ def _adjust(graph: ViewGraph, model: Reconstruction) -> Reconstruction:
 def _confirm_log(graph: ViewGraph, log: Flight) -> Orientation | None:
     """The logged poses as the result, if the links so far confirm them or if there is nothing to link."""
     if len(graph.photos) < 2:
-        return Orientation(log, [], {})
+        return Orientation(log, [], _list_undecoded(graph, log))
     limit_rad = np.radians(graph.options.confirming_miss_deg)
     links = find_confirming_links(list(graph.links.values()), log, limit_rad)
     if not links or contradicts_heading(graph.link_widely(_TELLING_SPREAD, _TELLING_PAIRS), log, limit_rad):
         return None
-    return _keep_log(log, links)
+    return replace(_keep_log(log, links), undecoded=_list_undecoded(graph, log))
 
 
 def _keep_log(log: Flight, links: Sequence[LinkPoints]) -> Orientation:

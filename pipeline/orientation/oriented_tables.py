@@ -13,14 +13,14 @@ from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import ModelPlacement, PlacedBy
 from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
-from pipeline.flight import REPLACED, Flight, PhotoTags, camera_pose_row, capture_order, remove_geoid_slope
+from pipeline.flight import REPLACED, PhotoTags, camera_pose_row
 from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame
 from pipeline.geodesy.vertical_datums import LOCAL
 from pipeline.geometry.rotations import quaternion_from_rotation
 from pipeline.georeferencing.ingest_tables import sigma_columns
 from pipeline.images.image_files import ImageFile
-from pipeline.orientation._hover import check_baseline
-from pipeline.orientation.lens_checks import Row, revise_lenses, separate_turned_photos, warn_of_heights
+from pipeline.orientation._lens_revision import IngestRows, OrientationJob, orient_with_lenses
+from pipeline.orientation.lens_checks import Row, warn_of_heights
 from pipeline.orientation.log_checks import (
     LogVerdict,
     PositionSource,
@@ -30,14 +30,13 @@ from pipeline.orientation.log_checks import (
     judge_log,
     warn_of_accurate_poses,
 )
-from pipeline.orientation.model import Orientation, orient
+from pipeline.orientation.model import Orientation
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.reconstruction import list_ties
 from pipeline.orientation.scene_distance import combine_pairs
-from pipeline.orientation.zoom import separate_zoomed_photos
 from pipeline.readers.photos.photo_records import PhotoRecord
 from pipeline.refinement.tie_matches import tabulate_ties
-from schemas import CAMERAS, FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_POINTS
+from schemas import FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_POINTS
 
 _PLACE = ("latitude_deg", "longitude_deg", "height_m", "geoid_m", "east_m", "north_m", "up_m")
 _VELOCITY = ("velocity_east_m_s", "velocity_north_m_s", "velocity_up_m_s")
@@ -110,39 +109,9 @@ def orient_tables(
 
     Raises an error if the positions are those of other photos, or if the photos match but none gets a pose.
     """
-    rows, lenses = frames.to_pylist(), {row["camera_id"]: row for row in cameras.to_pylist()}
-    order = capture_order(frames)
-
-    def tables() -> dict[str, pa.Table]:
-        used = sorted({row["camera_id"] for row in rows} & lenses.keys())
-        return {"frames": FRAMES.from_rows(rows), "cameras": CAMERAS.from_rows(lenses[name] for name in used)}
-
-    def read_log() -> Flight:
-        now = tables()
-        now["frames"] = remove_geoid_slope(now["frames"]).take(order)
-        return replace(Flight.from_tables(now, images), photo_tags=tags or {})
-
-    def check_turns(found: Orientation) -> bool:
-        return separate_turned_photos(rows, lenses, judge_log(found, options))
-
-    def check_zooms(found: Orientation) -> bool:
-        zooms.extend(separate_zoomed_photos(work, rows, lenses, found, options))
-        return bool(zooms)
-
-    def check_lenses(found: Orientation) -> bool:
-        overruled.extend(changed := revise_lenses(rows, lenses, found, options, read_height))
-        return bool(changed) or sum(row["usable"] for row in rows) < len(found.flight.logged_poses)
-
-    # Each check runs once. The model of a lens is settled before its focal length.
-    checks = iter((check_turns, check_zooms, check_lenses, check_lenses))
-    zooms: list[str] = []
-    overruled: list[str] = []
-
-    def revise_log(found: Orientation) -> Flight | None:
-        check_baseline(rows, found)
-        return read_log() if any(check(found) for check in checks) else None
-
-    found = orient(work, read_log(), options, revise_log)
+    job = OrientationJob(work, images, tags or {}, options, read_height)
+    found, revised = orient_with_lenses(job, IngestRows.of(frames, cameras))
+    rows, lenses = revised.frames, revised.cameras
     check_positions(found, source, options)
     verdicts, placement = judge_log(found, options), _describe_placement(found)
     facts: dict[str, Any] = {"placement": placement.to_json()} if placement else {}
@@ -157,7 +126,7 @@ def orient_tables(
         facts["overruled_poses"] = poses.to_json()
     facts |= {
         "scene": combine_pairs([one.distance for one in found.links if one.distance]),
-        "overruled": [*poses.describe(), *zooms, *overruled],
+        "overruled": [*poses.describe(), *revised.zooms, *revised.replaced],
         "orientation": {
             "log_confirmed": found.is_confirmed,
             "frames_oriented": len(verdicts),
@@ -166,12 +135,13 @@ def orient_tables(
             "unfit_share": round(found.unfit_share, 3),
             "is_repeated": found.is_repeated,
             "is_log_kept": found.is_log_kept,
-            "has_zoom": bool(zooms),
+            "has_zoom": bool(revised.zooms),
         },
     }
     warnings = [*_warn_of_positions(found, options), *warn_of_heights(rows, lenses, found)]
     warnings += warn_of_accurate_poses(found, verdicts)
-    return OrientedTables(tables() | _model_tables(rows, lenses, found, verdicts), facts, verdicts, warnings)
+    tables = replace(revised, frames=rows).tabulate() | _model_tables(rows, lenses, found, verdicts)
+    return OrientedTables(tables, facts, verdicts, warnings)
 
 
 def _warn_of_positions(found: Orientation, options: OrientationOptions) -> Iterator[str]:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from pipeline.engine.findings import WRONG_SIGMAS
+from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import cross, skew, vector_from_rotation
@@ -36,7 +36,7 @@ _LENGTH_SIGMA = 0.2
 _WIDEST = 20.0
 # A false link in the shape turns many photos, and they need many steps to return.
 _MOST_STEPS = 40
-# A logged baseline contradicts a link if it is off by `_OFF_SHARE` of its length plus `WRONG_SIGMAS` of a position.
+# A logged baseline contradicts a link if it is off by `_OFF_SHARE` of its length plus `BLUNDER_SIGMAS` of a position.
 _OFF_SHARE = 0.6
 # A position is misplaced if it is off by more sigmas.
 MISPLACED_SIGMAS = 8.0
@@ -96,7 +96,7 @@ def fit_coarse_poses(
         held, errors = graph.solve(held, noise_m)
     length_m = np.linalg.norm(baseline, axis=1)
     excess_m = np.linalg.norm(baseline - length_m[:, None] * graph.ways(held), axis=1) - _OFF_SHARE * length_m
-    contradicting = round(len(links) * float(np.mean(excess_m[strong] > WRONG_SIGMAS * sigma_m)))
+    contradicting = round(len(links) * float(np.mean(excess_m[strong] > BLUNDER_SIGMAS * sigma_m)))
     fitting = errors < options.false_link_sigmas
     # Positions may overrule a few links, but not many that agree with each other.
     is_torn = contradicting > options.other_flight_share * len(links) and np.any(strong & shape.fitting & ~fitting)
@@ -197,7 +197,7 @@ class _PoseGraph:
         """(m,) lengths of the baselines, from the shape and the log; the shape wins if they contradict each other."""
         logged_m = np.linalg.norm(np.diff(self.logged.centre[self.ends], axis=1)[:, 0], axis=1)
         share = 1.0 / (1.0 + 2.0 * (sigma_m / (_LENGTH_SIGMA * self.length_m)) ** 2)
-        agrees = np.abs(logged_m - self.length_m) < _OFF_SHARE * self.length_m + WRONG_SIGMAS * sigma_m
+        agrees = np.abs(logged_m - self.length_m) < _OFF_SHARE * self.length_m + BLUNDER_SIGMAS * sigma_m
         return self.length_m + share * np.where(agrees, logged_m - self.length_m, 0.0)
 
 

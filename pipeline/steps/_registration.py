@@ -10,7 +10,6 @@ import numpy as np
 
 from pipeline.engine.errors import UsageError
 from pipeline.engine.facts import NO_FIT, Estimate, IngestFacts, MapRegistration, ScoreFacts, require
-from pipeline.engine.findings import LEAST_SCORED
 from pipeline.evaluation._relative_errors import PredictedParts
 from pipeline.evaluation.checkpoints import ReferenceShift, shift_reference
 from pipeline.evaluation.cloud_comparison import CloudScoring, FusedPointIndex
@@ -30,6 +29,8 @@ from pipeline.refinement.control.registration import UP, Registration, find_own_
 _MOST_POINTS = 12_000
 # So many returns give the rough height of a map.
 _ROUGH_RETURNS = 100_000
+# A reference under a smaller share of the points does not stand for the whole map.
+_WHOLE_SHARE = 0.5
 _NO_POINTS = "the run has no points yet"
 _NOT_FROM_ABOVE = "the reference is no aerial survey"
 
@@ -109,7 +110,7 @@ def register_points(
     places = cloud.p_in_enu_m[:, :2]
     mapped = places[is_used]
     # A small part does not show the shift in the middle of the whole map, so it gets its own.
-    is_part = is_covered.sum() < LEAST_SCORED * is_used.sum()
+    is_part = is_covered.sum() < _WHOLE_SHARE * is_used.sum()
     if is_part and (of_part := register_part(fit, surface, cloud.p_in_enu_m[is_covered], own[is_covered])):
         fit = of_part
         is_used = is_covered

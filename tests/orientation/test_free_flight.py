@@ -18,7 +18,7 @@ from pipeline.orientation._hover import check_baseline
 from pipeline.orientation._plain_model import _keeps_positions
 from pipeline.orientation.links import LinkFeatures
 from pipeline.orientation.log_checks import judge_log
-from pipeline.orientation.model import orient
+from pipeline.orientation.model import orient_photos
 from pipeline.orientation.options import ALL_RULES
 from pipeline.orientation.reconstruction import Reconstruction
 from pipeline.orientation.zoom import separate_zoomed_photos
@@ -62,7 +62,7 @@ def orient_flight(monkeypatch):
             images={name: ImageFile(name, name) for name in truth},
             lens_sigmas=dict.fromkeys(truth, UNKNOWN),
         )
-        return orient(Work(), log, WITHOUT_PIXELS)
+        return orient_photos(Work(), log, WITHOUT_PIXELS).result
 
     return run
 

@@ -12,7 +12,7 @@ from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.images.image_files import ImageFile
 from pipeline.orientation.links import fit_link
 from pipeline.orientation.log_checks import judge_log, warn_of_accurate_poses
-from pipeline.orientation.model import orient
+from pipeline.orientation.model import orient_photos
 from pipeline.orientation.view_graph import ViewGraph
 from tests.support import fuzzing
 from tests.support.scenes.survey_orientation import LENS, LENS_SIGMAS
@@ -46,7 +46,7 @@ def orient_pair(seed, monkeypatch, wrong_deg=0.0):
         lens_sigmas=dict.fromkeys(poses, LENS_SIGMAS),
         images=dict.fromkeys(poses, ImageFile("", "")),
     )
-    return orient(Work(), log)
+    return orient_photos(Work(), log).result
 
 
 @pytest.mark.costly

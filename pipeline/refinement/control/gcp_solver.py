@@ -14,7 +14,6 @@ import numpy as np
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.facts import Cause
-from pipeline.engine.findings import LEVELLING_POINTS
 from pipeline.engine.progress import pluralize
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
@@ -28,7 +27,7 @@ from pipeline.refinement.sparse_cholesky import ReducedCameraSystem
 
 SIGMA_PX = 1.0
 """One sigma of a measured pixel, by hand or by a detector."""
-FEWEST_POINTS = LEVELLING_POINTS
+FEWEST_POINTS = 3
 """The number of points that hold a flight, or one photo."""
 _STEPS = 4  # of each least squares
 _DONE_SIGMAS = 1e-3  # a smaller step ends a triangulation

@@ -10,9 +10,9 @@ import numpy as np
 
 from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.engine.facts import LengthFit, LengthResidual
-from pipeline.engine.findings import WRONG_SIGMAS
 from pipeline.engine.progress import format_length, list_first
 from pipeline.flight import Flight, frames_of_pairs
+from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
@@ -115,7 +115,7 @@ class MapLengths:
         known_m, sigma_m = np.transpose([(one.length_m, one.sigma_m) for one in self.known])
         logs = np.log(known_m / self.measured)
         sigmas = np.hypot(sigma_m / known_m, self.sigmas / self.measured)
-        used = np.abs(logs) <= WRONG_SIGMAS * np.hypot(sigmas, scale_sigma)
+        used = np.abs(logs) <= BLUNDER_SIGMAS * np.hypot(sigmas, scale_sigma)
         used[used] = _find_majority(logs[used], sigmas[used])
         if not used.any():
             if np.isinf(scale_sigma):
@@ -146,7 +146,7 @@ class MapLengths:
             error_m = measured_m - one.length_m
             sigma_m = float(np.linalg.norm([one.sigma_m, marks_m, scale_sigma * measured_m]))
             values = {"known_m": one.length_m, "error_m": round(error_m, 4), "sigma_m": round(sigma_m, 4)}
-            residuals.append(LengthResidual(name=one.name, **values, is_off=abs(error_m) > WRONG_SIGMAS * sigma_m))
+            residuals.append(LengthResidual(name=one.name, **values, is_off=abs(error_m) > BLUNDER_SIGMAS * sigma_m))
         return LengthFit(lengths=residuals)
 
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from pipeline.engine.findings import WRONG_SIGMAS
 from pipeline.flight import Flight
+from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import CameraPose, MeasuredPose
 from pipeline.geometry.rotations import vector_from_rotation
@@ -63,7 +63,7 @@ def find_contested_frames(log: Flight, overruled: Mapping[str, CameraPose], adju
     contested = []
     for name, offset_m in _measure_offsets(log, overruled, adjusted).items():
         if name in in_wrong_pair:
-            stated_m = WRONG_SIGMAS * log.logged_poses[name].common.position_m.max()
+            stated_m = BLUNDER_SIGMAS * log.logged_poses[name].common.position_m.max()
             if offset_m > max(stated_m, _FAR_SHARE * log.first_poses[name].distance_m):
                 contested.append(name)
     return contested

@@ -8,9 +8,9 @@ from dataclasses import replace
 import numpy as np
 
 from pipeline.engine.facts import RigidMount
-from pipeline.engine.findings import DOUBTFUL_SIGMAS
 from pipeline.engine.progress import format_length
 from pipeline.flight import Flight
+from pipeline.geometry._significance import SYSTEMATIC_SIGMAS
 from pipeline.geometry.rotations import (
     FRD_FROM_RDF,
     mount_angles,
@@ -56,7 +56,7 @@ def describe_mount(mount: RigidMount | None, parameters: Sequence[EstimatedParam
             f"the motion hardly shows the lever arm ({', '.join(unseen)}), so the map may be shifted by as much. "
             "The sigmas include that. Measure it before you set it"
         )
-    if (clock := found.get(CLOCK)) and abs(clock.value) > DOUBTFUL_SIGMAS * clock.sigma:
+    if (clock := found.get(CLOCK)) and abs(clock.value) > SYSTEMATIC_SIGMAS * clock.sigma:
         setting = f"ingest.clock_offset_s={mount.delay_s + clock.value:.3f}"
         texts.append(f"the delay of the images is estimated to ± {clock.sigma:.1g} s: --set {setting}")
     return texts

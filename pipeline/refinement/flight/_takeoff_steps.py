@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from pipeline.engine.facts import FlightShift
-from pipeline.engine.findings import WRONG_SIGMAS
 from pipeline.flight import Flight
+from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.refinement.control.limits import FREE_M
@@ -81,7 +81,7 @@ class TakeoffSteps:
         step_m, sigma_m = _measure(problem, state.constant, covariances)
         for number, rows in enumerate(self.frames):
             stated_m = np.hypot(receivers_m[0], receivers_m[number])
-            if np.any(np.abs(step_m[number]) > WRONG_SIGMAS * np.maximum(stated_m, sigma_m[number])):
+            if np.any(np.abs(step_m[number]) > BLUNDER_SIGMAS * np.maximum(stated_m, sigma_m[number])):
                 shift_m = np.median(off_m[rows], axis=0) - np.median(off_m[self.frames[0]], axis=0)
                 photos = [names[self.frames[0][0]], names[rows[0]]]
                 yield FlightShift(photos=photos, shift_m=shift_m.round(3).tolist(), has_rtk=bool(stated_m[0] < RTK_M))

@@ -118,12 +118,14 @@ def surface_at_nodes(tie_points: Floats, camera: Camera, small: PhotoLevel) -> F
     return interpolate_inverse_depths(tie_points, camera, nodes.reshape(-1, 2)).reshape(nodes.shape[:2])
 
 
-def share_of_twins(half: PhotoLevel, pixels: Floats, least: float = 0.0) -> float:
+def share_of_twins(half: PhotoLevel, pixels: Floats, least: float = 0.0, within_px: float = math.inf) -> float:
     """Share of pixels (n, 2) with a similar place nearby: high on solar panels, vineyards and car parks.
 
     Once the share must stay below `least`, it is that of the pixels which were tried so far.
+    Places further than `within_px` of the image at half size do not count.
     """
-    side, reach, own = _TWIN_PX
+    side, farthest, own = _TWIN_PX
+    reach = math.ceil(np.clip(within_px, own, farthest))
     image, border = half.image, side + reach
     places = np.rint(half.pixels(pixels)).astype(np.int64)
     places = places[np.all((places >= border) & (places < np.array(image.shape[::-1]) - border), axis=1)]

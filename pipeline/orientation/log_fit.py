@@ -16,7 +16,7 @@ from pipeline.orientation.reconstruction import SIGMA_PX
 from pipeline.orientation.rotation_averaging import LINK_SIGMA_RAD
 from pipeline.orientation.scene_distance import LEVEL_WITHIN
 from pipeline.orientation.tie_points import LinkPoints, intersect_links
-from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends
+from pipeline.orientation.view_graph import LEAST_SPREAD, WEAK_MATCHES, link_ends
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 
 # This share of the photos must have a link, and this share of the links must agree, to confirm a log.
@@ -93,5 +93,6 @@ def _is_explained(points: LinkPoints, log: Flight, ref_name: str, src_name: str)
     sigma_rad = np.hypot(turn_rad, shift_m / points.distance.distance_m if points.distance else 0.0)
     # A turn towards the other camera hardly makes the rays miss each other.
     off_rad = np.linalg.norm(vector_from_rotation(ref.rotation @ points.link.ref_from_src @ src.rotation.T))
-    is_near = off_rad < BLUNDER_SIGMAS * turn_rad + LINK_SIGMA_RAD
+    # Few matches on a plane fit rotations that are tens of degrees apart.
+    is_near = points.link.n_matches < WEAK_MATCHES or off_rad < BLUNDER_SIGMAS * turn_rad + LINK_SIGMA_RAD
     return bool(is_near and points.error_rad < min(BLUNDER_SIGMAS * sigma_rad, LINK_SIGMA_RAD))

@@ -11,7 +11,7 @@ from pipeline.engine.work import Work
 from pipeline.flight import Flight, PhotoTags, capture_order, remove_geoid_slope
 from pipeline.images.image_files import ImageFile
 from pipeline.orientation._hover import check_baseline
-from pipeline.orientation.lens_checks import Row, revise_lenses, separate_turned_photos
+from pipeline.orientation.lens_checks import ReadUnit, Row, revise_lenses, separate_turned_photos
 from pipeline.orientation.log_checks import judge_log
 from pipeline.orientation.model import Orientation, orient_again, orient_photos
 from pipeline.orientation.options import OrientationOptions
@@ -28,6 +28,7 @@ class OrientationJob:
     tags: Mapping[str, PhotoTags]
     options: OrientationOptions
     read_height: Callable[[], float | None]  # The user's height above the ground, m
+    read_unit: ReadUnit
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +91,6 @@ def _check_zooms(job: OrientationJob, given: IngestRows, found: Orientation) -> 
 
 def _check_lenses(job: OrientationJob, given: IngestRows, found: Orientation) -> IngestRows | None:
     rows = given.copy()
-    phrases = revise_lenses(rows.frames, rows.cameras, found, job.options, job.read_height)
+    phrases = revise_lenses(rows.frames, rows.cameras, found, job.options, job.read_height, job.read_unit)
     has_lost_photos = sum(row["usable"] for row in rows.frames) < len(found.flight.logged_poses)
     return replace(rows, replaced=(*rows.replaced, *phrases)) if phrases or has_lost_photos else None

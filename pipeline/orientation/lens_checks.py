@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
+from pipeline.flight import FirstPose
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_parameters
 from pipeline.orientation.first_adjustment import DOWNWARD, is_nadir
@@ -19,6 +20,8 @@ from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, GUES
 from pipeline.refinement.flight.focal_length import TAG_SIGMA, is_determined
 
 Row = dict[str, Any]
+ReadUnit = Callable[[Mapping[str, FirstPose]], float | None]
+"""Gives the metres in one unit of a model without positions, from its poses; None if nothing measures it."""
 # Sigma of a focal length from the photos, as a share. It is wide, because refinement sees the same photos.
 _FOUND_SIGMA = 0.1
 # The height above take-off questions a trusted focal length beyond this factor. Hills explain it as well.
@@ -35,10 +38,12 @@ def revise_lenses(
     found: Orientation,
     options: OrientationOptions = ALL_RULES,
     read_height: Callable[[], float | None] = lambda: None,
+    read_unit: ReadUnit = lambda _: None,
 ) -> list[str]:
     """Changes the rows of `cameras` whose lens the photos contradict; returns short phrases for what was replaced.
 
-    `read_height` gives the user's height above the ground, m. It is only called for a doubtful focal length.
+    `read_height` gives the user's height above the ground, m. It and `read_unit` are only called for a doubtful focal
+    length.
     """
     changed = []
     for camera_id, row in cameras.items():
@@ -57,13 +62,16 @@ def revise_lenses(
             row.update(model="pinhole", distortion=[], source=f"{row['source']}; straightened, from {SOURCE}")
             changed.append(f"the lens model of {camera_id} (no fisheye)")
             continue
-        nadir, by_height_px = is_nadir(*_rotations(own, found)), _focal_by_height(own, found)
+        nadir = is_nadir(*_rotations(own, found))
+        by_height_px = _focal_by_height(own, found, read_unit) if row["sigma_focal"] >= DOUBTFUL_FOCAL_SIGMA else None
         doubtful = nadir and row["sigma_focal"] >= DOUBTFUL_FOCAL_SIGMA and row["model"] != "fisheye"
         if not nadir and is_determined(found.focal_sigmas.get(name, np.inf), GUESSED_FOCAL_SIGMA):
             if not guessed and not _differ(lens.fx, row["fx"], options.wrong_focal_factor):
                 continue
             focal_px, sigma, source = lens.fx, _FOUND_SIGMA, SOURCE
-        elif doubtful and (height_m := read_height()) and (known_px := _focal_by_height(own, found, height_m)):
+        elif (
+            doubtful and (height_m := read_height()) and (known_px := _focal_by_height(own, found, read_unit, height_m))
+        ):
             focal_px, sigma, source = known_px, TAG_SIGMA, "pair.above_ground_m"
         elif by_height_px and (
             guessed or (doubtful and _differ(by_height_px, row["fx"], options.doubtful_focal_factor))
@@ -84,7 +92,8 @@ def warn_of_heights(frames: Sequence[Row], cameras: Mapping[str, Row], found: Or
     warnings = []
     for camera_id, row in cameras.items():
         own = _posed_frames(frames, camera_id, found)
-        focal_px = _focal_by_height(own, found) if own and is_nadir(*_rotations(own, found)) else None
+        is_above = own and is_nadir(*_rotations(own, found))
+        focal_px = _focal_by_height(own, found, lambda _: None) if is_above else None
         if focal_px and _differ(focal_px, row["fx"], _SURPRISING_HEIGHT):
             warnings.append(
                 f"the ground is {row['fx'] / focal_px:.2g} times as far below {camera_id} as the take-off point. "
@@ -110,7 +119,9 @@ def _differ(one: float, other: float, factor: float) -> bool:
     return bool(abs(np.log(one / other)) >= np.log(factor))
 
 
-def _focal_by_height(frames: Sequence[Row], found: Orientation, known_m: float | None = None) -> float | None:
+def _focal_by_height(
+    frames: Sequence[Row], found: Orientation, read_unit: ReadUnit, known_m: float | None = None
+) -> float | None:
     """The focal length in px that puts the ground so far below, or at the take-off point; None if nothing tells it."""
     points, lenses = found.flight.tie_points, found.flight.start_cameras()
     # The ground is below trees and roofs.
@@ -119,7 +130,11 @@ def _focal_by_height(frames: Sequence[Row], found: Orientation, known_m: float |
         for frame in compress(frames, -_rotations(frames, found)[0, :, 2, 2] > DOWNWARD)
         if (name := frame["frame_id"]) in points and (height_m := known_m or frame["above_takeoff_m"] or 0.0) > 0.0
     ]
-    return float(np.median(focals_px)) if focals_px else None
+    if not focals_px:
+        return None
+    has_unit = found.loose is None or np.isfinite(found.loose.scale_sigma)
+    unit_m = 1.0 if has_unit else read_unit(found.flight.first_poses)
+    return float(np.median(focals_px)) / unit_m if unit_m else None
 
 
 def _leave_out_guessed(frames: Sequence[Row], camera_id: str) -> None:

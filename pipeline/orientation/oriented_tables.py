@@ -20,7 +20,7 @@ from pipeline.geometry.rotations import quaternion_from_rotation
 from pipeline.georeferencing.ingest_tables import sigma_columns
 from pipeline.images.image_files import ImageFile
 from pipeline.orientation._lens_revision import IngestRows, OrientationJob, orient_with_lenses
-from pipeline.orientation.lens_checks import Row, warn_of_heights
+from pipeline.orientation.lens_checks import ReadUnit, Row, warn_of_heights
 from pipeline.orientation.log_checks import (
     LogVerdict,
     PositionSource,
@@ -41,7 +41,7 @@ from schemas import FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_POINTS
 _PLACE = ("latitude_deg", "longitude_deg", "height_m", "geoid_m", "east_m", "north_m", "up_m")
 _VELOCITY = ("velocity_east_m_s", "velocity_north_m_s", "velocity_up_m_s")
 # The facts of ingest that change if nothing places the model.
-_LOCAL_FACTS: dict[str, Any] = {
+LOCAL_FACTS: dict[str, Any] = {
     "world": LOCAL_WORLD,
     "origin": None,
     "map_datum": None,
@@ -104,19 +104,20 @@ def orient_tables(
     source: PositionSource = PositionSource.TIMED_LOG,
     read_height: Callable[[], float | None] = lambda: None,
     tags: Mapping[str, PhotoTags] | None = None,
+    read_unit: ReadUnit = lambda _: None,
 ) -> OrientedTables:
     """Orients the usable frames; `problems` says for each frame why it has no attitude or no position, if so.
 
     Raises an error if the positions are those of other photos, or if the photos match but none gets a pose.
     """
-    job = OrientationJob(work, images, tags or {}, options, read_height)
+    job = OrientationJob(work, images, tags or {}, options, read_height, read_unit)
     found, revised = orient_with_lenses(job, IngestRows.of(frames, cameras))
     rows, lenses = revised.frames, revised.cameras
     check_positions(found, source, options)
     verdicts, placement = judge_log(found, options), _describe_placement(found)
     facts: dict[str, Any] = {"placement": placement.to_json()} if placement else {}
     if placement and placement.by is PlacedBy.NOTHING:
-        origin, facts = None, facts | _LOCAL_FACTS
+        origin, facts = None, facts | LOCAL_FACTS
         rows = [row | dict.fromkeys(_PLACE + _VELOCITY) | {"height_datum": LOCAL} for row in rows]
     for row in (row for row in rows if row["frame_id"] in verdicts):
         correct_frame(row, verdicts[row["frame_id"]], found, origin)

@@ -21,6 +21,7 @@ from pipeline.engine.facts import (
     ModelPlacement,
     Origin,
     PlacedBy,
+    RecordedDatum,
     require,
 )
 from pipeline.flight import FirstPose, numpy_columns
@@ -40,7 +41,7 @@ from pipeline.georeferencing.control_points import (
 )
 from pipeline.orientation.moved_tables import load_model, move_tables
 from pipeline.orientation.placement import Similarity
-from pipeline.orientation.survey_placement import TooFewPointsError, fit_survey, too_few_points_error
+from pipeline.orientation.survey_placement import SurveyFit, TooFewPointsError, fit_survey, too_few_points_error
 from pipeline.readers.text.control_points import load_control_points
 from pipeline.readers.text.known_lengths import surveyed_list
 from pipeline.refinement.control._length_lists import load_marked_lengths, read_length_lists
@@ -96,21 +97,49 @@ def place_model(
     if facts.has_unit or not (distances := site.distances()):
         return tables, facts
     model = load_model(tables)
-    cameras = {name: pose.camera for name, pose in model.items()}
-    marked, _ = load_marked_lengths(distances, site.control_points(), tables["frames"], cameras)
-    scale, sigma = marked.measure(model, cameras, FIRST_MISS_RAD).fit_scale()
+    scale, sigma = _fit_lengths(site, tables["frames"], model, distances)
     moved = Similarity(scale, np.eye(3), np.zeros(3))
     placement = require(facts.placement) | ModelPlacement(by=PlacedBy.DISTANCES, scale_sigma=round(sigma, 5))
     facts |= IngestFacts(placement=placement, scene=_move_scene(facts.scene, moved), height_datum_why="a local frame")
     return move_tables(tables, model, moved, None, LOCAL, np.zeros(3)), facts
 
 
-def _place_by_control(
-    site: KnownSite, tables: _Tables, logged: IngestFacts, named: str, geoid: float | str | None
-) -> tuple[_Tables, IngestFacts]:
+def measure_unit(
+    site: KnownSite, logged: IngestFacts, geoid: float | str | None, frames: pa.Table, model: Mapping[str, FirstPose]
+) -> float | None:
+    """The metres in one unit of a model that no positions place; None without control points or lengths."""
+    if named := surveyed_list(site.control_points()):
+        return _fit_control(site, frames, model, logged, named, geoid).fit.survey_from_model.scale
+    distances = site.distances()
+    return _fit_lengths(site, frames, model, distances)[0] if distances else None
+
+
+def _fit_lengths(
+    site: KnownSite, frames: pa.Table, model: Mapping[str, FirstPose], distances: str | Sequence[Any]
+) -> tuple[float, float]:
+    """The scale of the model, and its sigma as a share."""
+    cameras = {name: pose.camera for name, pose in model.items()}
+    marked, _ = load_marked_lengths(distances, site.control_points(), frames, cameras)
+    return marked.measure(model, cameras, FIRST_MISS_RAD).fit_scale()
+
+
+@dataclass(frozen=True, slots=True)
+class _FittedControl:
+    fit: SurveyFit
+    facts: IngestFacts  # With an origin, unless the list is in a site's own grid
+    datum: RecordedDatum | None
+    is_site: bool
+
+
+def _fit_control(
+    site: KnownSite,
+    frames: pa.Table,
+    model: Mapping[str, FirstPose],
+    logged: IngestFacts,
+    named: str,
+    geoid: float | str | None,
+) -> _FittedControl:
     listed = load_control_points(named)
-    model = load_model(tables)
-    before = require(logged.placement)
     facts = logged
     is_site = is_engineering(listed.crs)
     if all(is_checkpoint(point.name) for point in listed.points):
@@ -124,10 +153,20 @@ def _place_by_control(
         datum = control_datum(named, stated, facts, geoid)
         _, places, _ = load_places(named, stated, with_map_datum(facts, datum), geoid, "refine")
     cameras = {name: pose.camera for name, pose in model.items()}
-    points, _ = match_observations(listed, places, 1.0, image_paths(tables["frames"]), cameras)
+    points, _ = match_observations(listed, places, 1.0, image_paths(frames), cameras)
     fit = fit_survey([point for point in points if not is_checkpoint(point.name)], model, named)
+    return _FittedControl(fit, facts, datum, is_site)
+
+
+def _place_by_control(
+    site: KnownSite, tables: _Tables, logged: IngestFacts, named: str, geoid: float | str | None
+) -> tuple[_Tables, IngestFacts]:
+    model = load_model(tables)
+    before = require(logged.placement)
+    control = _fit_control(site, tables["frames"], model, logged, named, geoid)
+    fit, facts, datum = control.fit, control.facts, control.datum
     moved = fit.survey_from_model
-    if is_site and logged.origin:
+    if control.is_site and logged.origin:
         moved = _keep_place(moved, model, logged.origin.height_m)
     facts |= IngestFacts(
         map_datum=datum,

@@ -25,6 +25,7 @@ from pipeline.orientation.fixed_content import find_fixed_content
 from pipeline.orientation.lens_choice import orient_best_lens
 from pipeline.orientation.log_checks import PositionSource
 from pipeline.orientation.oriented_tables import (
+    LOCAL_FACTS,
     OrientedTables,
     admit_without_attitude,
     admit_without_position,
@@ -43,7 +44,7 @@ from pipeline.steps._bag_rigs import (
     keep_rigs,
     write_sweep_plans,
 )
-from pipeline.steps._model_placing import KnownSite, check_placing_files, place_model
+from pipeline.steps._model_placing import KnownSite, check_placing_files, measure_unit, place_model
 from pipeline.steps._recordings import IngestFolders, IngestInputs, IngestOptions, Recordings, read_recordings
 
 __all__ = ["IngestFolders", "IngestInputs", "IngestOptions", "IngestedFlight", "KnownSite", "ingest_flight"]
@@ -111,8 +112,9 @@ def _orient_lens(job: _Job, photos: list[PhotoRecord]) -> tuple[IngestFacts, Ing
     source = PositionSource.of(logged.records)
     read_height = partial(_read_height, job.inputs.site)
     rules = job.options.orientation
+    read_unit = partial(measure_unit, job.inputs.site, facts | IngestFacts.of(LOCAL_FACTS), job.options.geoid, frames)
     oriented = orient_tables(
-        job.work, frames, logged.cameras, images, logged.origin, problems, rules, source, read_height, tags
+        job.work, frames, logged.cameras, images, logged.origin, problems, rules, source, read_height, tags, read_unit
     )
     facts |= IngestFacts.of(oriented.facts)
     return facts, IngestedFlight(

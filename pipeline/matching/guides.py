@@ -6,7 +6,7 @@ matches, which a later run can therefore take over.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
@@ -44,16 +44,24 @@ def guide_pairs(
     ground_m: float | None,
     overlaps: Mapping[tuple[str, str], int],
 ) -> list[GuidedPair]:
-    """The pairs of a flight, under its start poses; `overlaps` has the numbers of tie points by ref and src."""
+    """The pairs of a flight, under its start poses; `overlaps` has the numbers of tie points by ref and src.
+
+    A pair whose photos no tie points connect starts from both logged poses.
+    """
     points = start.tie_points if overlaps else select(start.tie_points, start.first_poses)
-    poses, cameras = start.start_poses(), start.start_cameras()
+    cameras = start.start_cameras()
     images = {
-        name: _round_image(PosedImage(file, cameras[name], poses[name], *places[name], points.get(name)))
-        for name, file in start.images.items()
+        name: _round_image(PosedImage(file, cameras[name], pose, *places[name], points.get(name)))
+        for name, pose in start.start_poses().items()
+        if (file := start.images.get(name))
     }
+    parts = _join_parts(start, overlaps)
     needed, pairs = _needed_pairs(start, overlaps), []
     for pair in start.pairs.values():
         ref, src = images[pair.ref], images[pair.src]
+        if start.first_poses and not parts.connected(pair.ref, pair.src):
+            # Each part is placed on its own, and may be turned by tens of degrees against the log and the others.
+            ref, src = replace(ref, pose=start.priors[pair.ref]), replace(src, pose=start.priors[pair.src])
         one, other = ref.pose_near(ref), src.pose_near(ref)
         height_m = 0.0 if ground_m is None or pair.ref in points else max(0.0, one.centre[2] - ground_m)
         centre, baseline = _round_size((0.0, 0.0, height_m), _COARSE_STEPS), other.centre - one.centre
@@ -65,6 +73,15 @@ def guide_pairs(
             )
         )
     return pairs
+
+
+def _join_parts(start: Flight, overlaps: Iterable[tuple[str, str]]) -> DisjointSet[str]:
+    """The frames whose first poses share a frame of reference."""
+    parts = DisjointSet(start.logged_poses)
+    for ref, src in overlaps:
+        if ref in start.first_poses and src in start.first_poses:
+            parts.merge(ref, src)
+    return parts
 
 
 def _needed_pairs(start: Flight, overlaps: Mapping[tuple[str, str], int]) -> set[str]:

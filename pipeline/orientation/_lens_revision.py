@@ -11,11 +11,13 @@ from pipeline.engine.work import Work
 from pipeline.flight import Flight, PhotoTags, capture_order, remove_geoid_slope
 from pipeline.images.image_files import ImageFile
 from pipeline.orientation._hover import check_baseline
-from pipeline.orientation.lens_checks import ReadUnit, Row, revise_lenses, separate_turned_photos
+from pipeline.orientation._pilot import orient_pilot
+from pipeline.orientation.lens_checks import ReadUnit, Row, revise_lens_models, revise_lenses, separate_turned_photos
 from pipeline.orientation.log_checks import judge_log
 from pipeline.orientation.model import Orientation, orient_again, orient_photos
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.zoom import separate_zoomed_photos
+from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from schemas import CAMERAS, FRAMES
 
 
@@ -59,6 +61,7 @@ class IngestRows:
 
 def orient_with_lenses(job: OrientationJob, rows: IngestRows) -> tuple[Orientation, IngestRows]:
     """The orientation of the usable frames, and the rows with the lenses that it has."""
+    rows = _try_lenses(job, rows)
     oriented = orient_photos(job.work, _read_log(job, rows), job.options)
     check_baseline(rows.frames, oriented.result)
     # The first test of a lens may change its model. The second then gives its focal length.
@@ -68,6 +71,27 @@ def orient_with_lenses(job: OrientationJob, rows: IngestRows) -> tuple[Orientati
             oriented = orient_again(oriented, _read_log(job, rows))
             check_baseline(rows.frames, oriented.result)
     return oriented.result, rows
+
+
+def _try_lenses(job: OrientationJob, given: IngestRows) -> IngestRows:
+    """The rows with the lens models that a few photos show. The whole flight still decides on the focal lengths."""
+    if not any(map(_is_doubtful, given.cameras.values())):
+        return given
+    pilot = orient_pilot(job.work, _read_log(job, given), job.options)
+    if pilot is None:
+        return given
+    rows = given.copy()
+    phrases = revise_lens_models(rows.frames, rows.cameras, pilot, job.options)
+    # Under one lens, a zoom imitates a distortion.
+    if not phrases or _check_zooms(job, given, pilot):
+        return given
+    return replace(rows, replaced=tuple(phrases))
+
+
+def _is_doubtful(camera: Row) -> bool:
+    """Whether its focal length is a guess, or it is a fisheye only by its maker's name."""
+    is_named_fisheye = camera["model"] == "fisheye" and not any(camera["distortion"])
+    return bool(is_named_fisheye or camera["sigma_focal"] >= GUESSED_FOCAL_SIGMA)
 
 
 def _read_log(job: OrientationJob, rows: IngestRows) -> Flight:

@@ -11,7 +11,7 @@ import numpy as np
 from pipeline.engine.errors import MissingInformationError
 from pipeline.flight import FirstPose
 from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import LENS_PARAMETERS, lens_parameters
+from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, lens_parameters
 from pipeline.orientation.first_adjustment import DOWNWARD, is_nadir
 from pipeline.orientation.log_checks import SOURCE, LogVerdict
 from pipeline.orientation.model import Orientation
@@ -51,16 +51,8 @@ def revise_lenses(
             continue
         name, guessed = own[0]["frame_id"], row["sigma_focal"] >= GUESSED_FOCAL_SIGMA
         lens = found.flight.start_cameras()[name]
-        radius = 0.5 * np.hypot(lens.width, lens.height) / lens.focal_px
-        k1 = lens_parameters(lens)[LENS_PARAMETERS.index("k1")]
-        if row["model"] == "pinhole" and k1 < -options.other_model_k1 and radius > _FISHEYE_RADIUS:
-            row.update(model="fisheye", distortion=[0.0] * 4, source=f"{row['source']}; fisheye from {SOURCE}")
-            row["sigma_focal"] = max(row["sigma_focal"], _FOUND_SIGMA)
-            changed.append(f"the lens model of {camera_id} (a fisheye)")
-            continue
-        if row["model"] == "fisheye" and not any(row["distortion"]) and k1 > options.other_model_k1:
-            row.update(model="pinhole", distortion=[], source=f"{row['source']}; straightened, from {SOURCE}")
-            changed.append(f"the lens model of {camera_id} (no fisheye)")
+        if phrase := _revise_model(row, lens, options):
+            changed.append(phrase)
             continue
         nadir = is_nadir(*_rotations(own, found))
         by_height_px = _focal_by_height(own, found, read_unit) if row["sigma_focal"] >= DOUBTFUL_FOCAL_SIGMA else None
@@ -85,6 +77,33 @@ def revise_lenses(
         row.update(fx=focal_px, fy=focal_px * row["fy"] / row["fx"], sigma_focal=sigma, source=source)
         changed.append(f"the {'unknown ' * guessed}focal length of {camera_id} (about {focal_px:.0f} px from {source})")
     return changed
+
+
+def revise_lens_models(
+    frames: Sequence[Row], cameras: Mapping[str, Row], found: Orientation, options: OrientationOptions
+) -> list[str]:
+    """As `revise_lenses`, but only between pinhole and fisheye."""
+    lenses = found.flight.start_cameras()
+    phrases = [
+        _revise_model(row, lenses[own[0]["frame_id"]], options)
+        for camera_id, row in cameras.items()
+        if (own := _posed_frames(frames, camera_id, found))
+    ]
+    return list(filter(None, phrases))
+
+
+def _revise_model(row: Row, lens: Camera, options: OrientationOptions) -> str:
+    """Gives a row of `cameras` the other model if its adjusted lens is nearer to that; returns a phrase if so."""
+    radius = 0.5 * np.hypot(lens.width, lens.height) / lens.focal_px
+    k1 = lens_parameters(lens)[LENS_PARAMETERS.index("k1")]
+    if row["model"] == "pinhole" and k1 < -options.other_model_k1 and radius > _FISHEYE_RADIUS:
+        row.update(model="fisheye", distortion=[0.0] * 4, source=f"{row['source']}; fisheye from {SOURCE}")
+        row["sigma_focal"] = max(row["sigma_focal"], _FOUND_SIGMA)
+        return f"the lens model of {row['camera_id']} (a fisheye)"
+    if row["model"] == "fisheye" and not any(row["distortion"]) and k1 > options.other_model_k1:
+        row.update(model="pinhole", distortion=[], source=f"{row['source']}; straightened, from {SOURCE}")
+        return f"the lens model of {row['camera_id']} (no fisheye)"
+    return ""
 
 
 def warn_of_heights(frames: Sequence[Row], cameras: Mapping[str, Row], found: Orientation) -> list[str]:

@@ -12,13 +12,13 @@ from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.robust_fit import find_median
-from pipeline.orientation.links import Link
+from pipeline.orientation.links import FEWEST_POINTS, Link
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.tracks import NumberedFeatures
 from pipeline.orientation.view_graph import LEAST_SPREAD, find_firm_links, link_ends
 
-# Two links are compared if they share this many points. Their depths then differ by at most this share, or disagree.
-_FEWEST_SHARED, _LARGEST_SCATTER = 8, 0.15
+# Two sets of depths of the same points have one shape if their ratio scatters by less than this share.
+LARGEST_SCATTER = 0.15
 # The twin of a link wins if its depths scatter by less than this share of the link's.
 _CLEARLY_LESS = 0.7
 _ROUNDS = 2
@@ -130,7 +130,7 @@ def _compare_depths(one: _Depths, other: _Depths) -> float:
     """How the ratio of the depths of two links scatters in their common photo; 0 if that is unknown."""
     (our_features, ours), (their_features, theirs) = one, other
     _, rows, other_rows = np.intersect1d(our_features, their_features, return_indices=True)
-    if len(rows) < _FEWEST_SHARED:
+    if len(rows) < FEWEST_POINTS:
         return 0.0
     ratios = np.log(np.maximum(ours[rows], 1e-6) / np.maximum(theirs[other_rows], 1e-6))
-    return min(find_median(np.abs(ratios - find_median(ratios))), _LARGEST_SCATTER)
+    return min(find_median(np.abs(ratios - find_median(ratios))), LARGEST_SCATTER)

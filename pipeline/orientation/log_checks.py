@@ -30,21 +30,20 @@ from pipeline.georeferencing.log_streams import Mount
 from pipeline.orientation.model import Orientation
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.parts import has_pose, stack_poses
+from pipeline.orientation.pose_graph import MISPLACED_SIGMAS
+from pipeline.orientation.reconstruction import POSITION_SHARE
 from pipeline.orientation.tie_points import intersect_links
 from pipeline.orientation.vertical import tilt_errors
 from pipeline.readers.photos.dji_tags import PositionTrust
 from pipeline.readers.photos.photo_records import PhotoRecord
 
 SOURCE = "matches between photos"
-# A wrong position is also off by more than this many median errors of all.
-_TIMES_USUAL = 8.0
 # Quarter turns or a mount explain wrong attitudes if what they leave would not count as wrong.
 _WRONG_RAD = np.radians(ALL_RULES.wrong_angle_deg)
 # One sigma of the attitude between neighbours, from the bending of a model with a slightly wrong lens.
 OWN_SIGMA_RAD = np.radians(0.5)
-# One sigma of a position from the photos, as a share of the scene's distance.
-_POSITION_SHARE = 0.03
-# The same of all positions together, if all come from the photos. They then hold the model in place, but not its shape.
+# Sigma of all positions together, if all come from the photos, as a share of the scene's distance. They then hold the
+# model in place, but not its shape.
 _MODEL_SHARE = 0.003
 # Sigma of a single link on which photos hang, as a share of its length: a guess, unless three photos share points.
 _HINGED_SHARE = 0.1
@@ -127,7 +126,7 @@ def judge_log(found: Orientation, options: OrientationOptions = ALL_RULES) -> di
         tilt = not tilt_errors(pose.rotation[None], given.rotation[None])[0] < limit_rad[1:].max()
         yaw = tilt or abs(_yaw_error(pose, given)) > limit_rad[0]
         least_m = max(options.wrong_position_share * pose.distance_m, BLUNDER_SIGMAS * given.common.position_m.max())
-        position = found.loose or not off_m[name] <= max(_TIMES_USUAL * usual_m, least_m)
+        position = found.loose or not off_m[name] <= max(MISPLACED_SIGMAS * usual_m, least_m)
         verdicts[name] = LogVerdict(bool(yaw), tilt, bool(position), offset, off_m[name])
     return verdicts
 
@@ -162,7 +161,7 @@ def correct_frame(row: dict[str, Any], verdict: LogVerdict, found: Orientation, 
         place = (None, None, centre[2]) if origin is None else map(float, origin.geodetic_from_enu(centre))
         row.update(zip(("latitude_deg", "longitude_deg", "height_m"), place, strict=True), above_takeoff_m=None)
         row.update(dict.fromkeys(OFFSET_SIGMAS))
-        own_m, shared_m = _POSITION_SHARE * first.distance_m, logged.common.position_m
+        own_m, shared_m = POSITION_SHARE * first.distance_m, logged.common.position_m
         if found.loose:
             own_m = _MODEL_SHARE * first.distance_m * np.sqrt(len(found.flight.first_poses))
             own_m = max(own_m, _HINGED_SHARE * found.hinged_m.get(name, 0.0) * np.sqrt(len(found.hinged_m)))

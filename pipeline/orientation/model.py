@@ -11,13 +11,12 @@ from pipeline.engine.work import Work
 from pipeline.flight import FirstPose, Flight, select
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.groups import label_loops
-from pipeline.orientation._plain_model import prefer_plain_model
+from pipeline.orientation._starts import choose_start
 from pipeline.orientation.initial_model import (
     change_lenses,
     choose_links,
     position_photos,
     start_other_parts,
-    start_reconstruction,
 )
 from pipeline.orientation.link_checks import screen_links
 from pipeline.orientation.links import Link, LinkedPhoto, link_by_poses
@@ -87,8 +86,8 @@ def orient_photos(work: Work, log: Flight, options: OrientationOptions = ALL_RUL
     graph.link_across_strips()
     if confirmed := _confirm_log(graph, log):
         return OrientedModel(confirmed, graph)
-    # 3: rotation averaging and global positioning.
-    start = prefer_plain_model(graph, start_reconstruction(graph, log))
+    # 3: the best of the initial models.
+    start = choose_start(graph, log)
     return _complete_model(graph, start, log)
 
 

@@ -12,13 +12,11 @@ from pipeline.flight import FirstPose
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.epipolar import intersect_rays
 from pipeline.geometry.groups import label_loops
-from pipeline.orientation.links import Link
+from pipeline.orientation.links import FEWEST_POINTS, Link
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.reconstruction import Reconstruction
 from pipeline.orientation.view_graph import WEAK_MATCHES, label_parts, link_ends, split_parts
 
-# With fewer points that a third photo sees, nothing is known of a link.
-_FEWEST_CHECKED = 8
 # A link agrees with two poses within this angle, and this share of its baseline plus that of the scene's distance.
 _AGREEING_RAD, _BASELINE_SHARE, _DISTANCE_SHARE = np.radians(10.0), 0.25, 0.05
 
@@ -69,7 +67,7 @@ def _find_measured_lengths(model: Reconstruction) -> set[tuple[int, int]]:
     n_links = np.bincount(link_ends(model.links).ravel())
     for link, matched in zip(model.links, tracks.features.of_links, strict=True):
         shared = np.count_nonzero((uses[matched] > 1) & tracks.agrees[matched], axis=0)
-        if np.all((shared >= _FEWEST_CHECKED) | (n_links[list(link.pair)] == 1)):
+        if np.all((shared >= FEWEST_POINTS) | (n_links[list(link.pair)] == 1)):
             found.add(link.pair)
     return found
 
@@ -125,6 +123,6 @@ def _share_agreeing(model: Reconstruction) -> Floats:
     for row, features in enumerate(tracks.features.of_links):
         is_checked = np.asarray(tracks.is_checked[features].any(axis=1))
         is_wrong = np.asarray((tracks.is_checked[features] & ~tracks.agrees[features]).any(axis=1))
-        if np.count_nonzero(is_checked) >= _FEWEST_CHECKED:
+        if np.count_nonzero(is_checked) >= FEWEST_POINTS:
             shares[row] = 1.0 - np.mean(is_wrong[is_checked])
     return shares

@@ -91,6 +91,8 @@ class OrientationOptions:
     rival_timings: bool = rule(True, off=False)
     # A trimmed video is refused if it fits better at another speed. Speeds are tried up to this many doublings.
     video_speed_doublings: int = rule(2, off=0)
+    # A doubtful lens is first tried on this many successive photos. That saves time.
+    pilot_photos: int = rule(8, off=0)
 
 
 ALL_RULES = OrientationOptions()

@@ -13,7 +13,7 @@ from scipy.spatial import cKDTree
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.groups import label_components
 from pipeline.orientation.guided_matching import GuidedPair
-from pipeline.orientation.links import LARGEST_TURN_RAD, Link
+from pipeline.orientation.links import FEWEST_POINTS, LARGEST_TURN_RAD, Link
 from pipeline.orientation.model_checks import select_agreeing
 from pipeline.orientation.reconstruction import Reconstruction
 from pipeline.orientation.view_graph import WEAK_MATCHES, ViewGraph, link_ends
@@ -21,7 +21,6 @@ from pipeline.orientation.view_graph import WEAK_MATCHES, ViewGraph, link_ends
 # A photo is tried with up to `_GUIDED` of its `_NEAREST` neighbours, if they see `_LEAST_OVERLAP` of it.
 _GUIDED, _NEAREST, _LEAST_OVERLAP = 2, 16, 0.04
 _GRID = np.stack(np.meshgrid(*[np.linspace(0.05, 0.95, 8)] * 2), axis=-1).reshape(-1, 2)
-_FEWEST_POINTS = 8
 # Large features get this many pairs for each photo outside the largest part, and at most this many times the first.
 _PER_PHOTO, _MOST_TIMES = 6, 3
 # Each photo offers this many candidates.
@@ -79,7 +78,7 @@ def _find_tied(model: Reconstruction) -> csr_array:
 def _guide(graph: ViewGraph, model: Reconstruction, one: int, other: int) -> GuidedPair | None:
     ref, src = max(one, other), min(one, other)
     ties = model.list_tie_points(ref)
-    if len(ties) < _FEWEST_POINTS:
+    if len(ties) < FEWEST_POINTS:
         return None
     return GuidedPair(graph.photos[ref], graph.photos[src], ties[:: 1 + len(ties) // 100])
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.robust_fit import best_rotation
@@ -17,8 +18,6 @@ from pipeline.refinement.flight.options import DEFAULT_OPTIONS
 
 # Errors of neighbouring positions are alike. Unless they show otherwise, all count as this number of independent ones.
 _INDEPENDENT = 4.0
-# A position is a mistake if it is off by this many median errors.
-_MISTAKE = 4.0
 # Sigma of a compass, rad, and the largest cost of one that is wrong.
 _COMPASS_RAD, _COMPASS_COST = np.radians(10.0), 4.0
 # A camera that looks less than this angle below the horizon, and has only a plain receiver, is carried near the ground.
@@ -122,7 +121,7 @@ def fit_placement(
 def _lie_far_out(centred: Floats) -> Bools:
     """(n,) which points (n, 3) are much further from the origin than most."""
     distance = np.linalg.norm(centred, axis=1)
-    return np.asarray(distance > _MISTAKE * np.quantile(distance, 0.75, method="lower"))
+    return np.asarray(distance > BLUNDER_SIGMAS * np.quantile(distance, 0.75, method="lower"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +169,7 @@ class _Problem:
             scale, rotation = scale * (1.0 + step[3]), rotation_from_vector(step[:3]) @ rotation
             covariance = _invert(jacobian * (1.0, 1.0, 1.0, 1.0 + step[3]))
             off_m = np.linalg.norm(errors_m(usual, scale, rotation), axis=1)
-            usual = off_m <= _MISTAKE * max(float(np.median(off_m)), self.least_m.max())
+            usual = off_m <= BLUNDER_SIGMAS * max(float(np.median(off_m)), self.least_m.max())
         noise_m, _ = self._measure_noise(errors_m(usual, scale, rotation)[usual])
         cost = _INDEPENDENT * np.sum(np.log(noise_m**2 + self.least_m**2)) + np.sum(self._clue_residuals(rotation) ** 2)
         shift_m = np.mean((self.positions_m - scale * self.points @ rotation.T)[usual], axis=0)

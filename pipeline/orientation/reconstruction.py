@@ -10,6 +10,7 @@ from functools import cached_property
 import numpy as np
 
 from pipeline.flight import FirstPose, Flight
+from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import intersect_rays
@@ -21,8 +22,8 @@ from pipeline.refinement.tie_matches import TieMatches
 
 SIGMA_PX = 0.7
 """Of a match, in pixels of the small image."""
-# A feature agrees with the other features of its track if it misses their point by fewer sigmas.
-_AGREEING_SIGMAS = 4.0
+POSITION_SHARE = 0.03
+"""Sigma of a position from the photos, as a share of the scene's distance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,10 +97,10 @@ class Reconstruction:
         track = features.join_tracks([matches[miss_rad < LARGEST_ERROR_PX / SIGMA_PX * sigma_rad[ref]]])
         points, misses = triangulate_tracks(track, centres, rays, sigma_rad)
         is_behind = np.sum((points[track] - centres) * rays, axis=1) <= 0.0
-        points[track[is_behind | (misses >= _AGREEING_SIGMAS)]] = np.nan
+        points[track[is_behind | (misses >= BLUNDER_SIGMAS)]] = np.nan
         seen = np.flatnonzero(np.isfinite(points[track, 0]))
         by_photo = {k: seen[rows] for k, rows in rows_by_group(features.photo[seen]).items()}
-        return TrackPoints(features, track, points, np.isfinite(misses), misses < _AGREEING_SIGMAS, by_photo)
+        return TrackPoints(features, track, points, np.isfinite(misses), misses < BLUNDER_SIGMAS, by_photo)
 
     def to_flight(self) -> Flight:
         """The flight with these poses as its first ones. A position that holds no photo counts as replaced."""

@@ -17,6 +17,7 @@ from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.geometry.coarse_depth import interpolate_inverse_depths
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.tracks import nearest_pixels
+from pipeline.orientation.link_checks import LARGEST_SCATTER
 from pipeline.orientation.links import LARGEST_ERROR_PX, LARGEST_TURN_RAD, Link, link_by_poses, pixel_size
 from pipeline.orientation.model_adjustment import weigh_positions
 from pipeline.orientation.model_checks import select_agreeing
@@ -30,8 +31,6 @@ from pipeline.refinement.pair.relative_pose import IDEAL_CAMERA
 # Points have errors of their own, so they may miss by this many times as much as a match.
 _POINT_ERROR = 2.0
 _FEWEST_DEPTHS = 3
-# The depths of a link and of the model have one shape if the quartiles of their ratio differ by less than this share.
-_LARGEST_SCATTER = 0.15
 # Each of the strongest links between two parts proposes how they lie.
 _TRIED_LINKS = 3
 
@@ -207,7 +206,7 @@ def _measure_baseline(model: Reconstruction, photo: int, link: Link) -> float | 
     if not len(lengths):
         return None
     low, length, high = np.quantile(lengths, (0.25, 0.5, 0.75)).tolist()
-    return length if high - low < _LARGEST_SCATTER * length else None
+    return length if high - low < LARGEST_SCATTER * length else None
 
 
 def _move_part(

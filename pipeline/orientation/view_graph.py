@@ -130,10 +130,10 @@ class ViewGraph:
         photos = [LinkedPhoto(k, log.images[name], log.cameras[name], pose) for k, (name, pose) in poses]
         return cls(context, photos, options=options)
 
-    def link_in_sequence(self) -> None:
-        """Tries each photo with the one before it."""
+    def link_in_sequence(self, steps: Sequence[int] = (1,)) -> None:
+        """Tries each photo with those that are so many before it."""
         self._extract(SMALL_FEATURES, range(len(self.photos)))
-        self._try(SMALL_FEATURES, ((k, k - 1) for k in range(1, len(self.photos))))
+        self._try(SMALL_FEATURES, ((k, k - step) for step in steps for k in range(step, len(self.photos))))
 
     def link_widely(self, spread: float, most: int) -> list[Link]:
         """Links some photos that are this share of their distance apart, if neighbours are much closer."""

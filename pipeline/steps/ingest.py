@@ -100,7 +100,7 @@ def _orient_flight(job: _Job) -> IngestedFlight:
 
 
 def _orient_lens(job: _Job, photos: list[PhotoRecord]) -> tuple[IngestFacts, IngestedFlight]:
-    """`pipeline.orientation.model` lists the steps of `orient_tables`."""
+    """`orient_photos` in `pipeline.orientation.model` lists the steps of the orientation."""
     georeferenced, logged = _georeference_directly(job, photos)
     facts = _collect_facts(job, georeferenced, logged)
     _check_before_orientation(job.inputs, facts)

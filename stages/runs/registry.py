@@ -58,7 +58,7 @@ def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        30,
+        31,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION, "tie_matches"),

@@ -1,9 +1,18 @@
-"""Another datum or CRS matches no photo again."""
+"""What guides a pair: poses of one frame of reference, which another datum or CRS does not change."""
 
+from dataclasses import replace
+
+import numpy as np
 import pytest
+from scipy.spatial.transform import Rotation
 
+from pipeline.flight import FirstPose, Flight, FramePair
+from pipeline.geometry.poses import MeasuredPose
+from pipeline.images.image_files import ImageFile
+from pipeline.matching.guides import guide_pairs
 from pipeline.matching.tracker import Tracker
 from stages.commands.app import run as command_line
+from tests.support.scenes.survey_orientation import COMMON, LENS, OWN
 
 
 @pytest.mark.slow
@@ -24,3 +33,20 @@ def test_another_datum_and_crs_take_over_the_matches_of_a_new_run(photos, reques
     match("changed", "height_datum=ellipsoid")
     monkeypatch.delattr(Tracker, "match")
     assert match("changed", *other) == expected
+
+
+def test_a_pair_starts_from_two_poses_of_one_frame_of_reference():
+    """Two parts, of which one is placed 23 degrees off, and a photo that only the log has."""
+    logged = {name: MeasuredPose(np.eye(3), np.array([k, 0.0, 0.0]), OWN, COMMON) for k, name in enumerate("abcde")}
+    turn = Rotation.from_euler("z", 23.0, degrees=True).as_matrix()
+    first = {name: FirstPose(turn, turn @ logged[name].centre, LENS, 10.0) for name in "ab"}
+    first |= {name: FirstPose(np.eye(3), logged[name].centre, LENS, 10.0) for name in "cd"}
+    pairs = {ref + src: FramePair(ref + src, ref, src) for ref, src in ("ab", "bc", "ae")}
+    files = dict.fromkeys(logged, ImageFile("", ""))
+    flight = Flight(dict.fromkeys(logged), dict.fromkeys(logged, LENS), logged, images=files)
+    flight = replace(flight, first_poses=first, pairs=pairs)
+    places = {name: (None, pose.rotation) for name, pose in flight.start_poses().items()}
+    guided = {pair.pair_id: pair for pair in guide_pairs(flight, places, None, {("b", "a"): 99, ("d", "c"): 99})}
+    for pair in guided.values():
+        assert pair.ref.pose.rotation == pytest.approx(pair.src.pose.rotation, abs=1e-3)
+    assert guided["ab"].ref.pose.rotation == pytest.approx(turn, abs=1e-3)

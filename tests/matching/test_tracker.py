@@ -15,7 +15,7 @@ from pipeline.engine.tables import read_table
 from pipeline.geometry.arrays import Bytes, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.matches import Matches
-from pipeline.geometry.poses import MeasuredPose
+from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.geometry.rotations import rotation_from_vector
 from pipeline.matching.patch_kernels import strongest_corners
 from pipeline.matching.tracker import Tracker
@@ -111,17 +111,27 @@ def test_without_level_ground_the_scene_is_a_wall() -> None:
     assert len(errors(of, matched(of, replace(TRACKER, ground_m=None)))) > 900
 
 
-def _panels(of: PlanePhotos) -> tuple[Bytes, Bytes]:
+def _panels(of: PlanePhotos, off_px: float = 17.0, size_px: tuple[float, float] = (34.0, 22.0)) -> tuple[Bytes, Bytes]:
     """Solar panels on the ground: every place looks like the next panel's."""
     rng = np.random.default_rng(5)
     v, u = np.mgrid[:600, :800]
     there = np.stack([u, v, np.ones_like(u)], axis=-1) @ np.linalg.inv(of.src_from_ref).T
     images = []
-    # A log that is wrong by half a panel.
-    for x, y in ((u + 17.0, v), (there[..., 0] / there[..., 2], there[..., 1] / there[..., 2])):
-        grey = 90.0 + 80.0 * ((x % 34.0 < 3.0) | (y % 22.0 < 3.0))
+    # By default, the log is wrong by half a panel.
+    for x, y in ((u + off_px, v), (there[..., 0] / there[..., 2], there[..., 1] / there[..., 2])):
+        grey = 90.0 + 80.0 * ((x % size_px[0] < 3.0) | (y % size_px[1] < 3.0))
         images.append(np.clip(cv2.GaussianBlur(grey, (0, 0), 0.7) + rng.normal(0.0, 2.0, u.shape), 0, 255).astype("u1"))
     return images[0], images[1]
+
+
+@pytest.mark.slow
+def test_exact_poses_match_a_repeated_pattern() -> None:
+    of = photos()
+    exact = PoseSigmas(np.full(3, 0.001), np.radians(np.full(3, 0.01)))
+    poses = tuple(replace(pose, own=exact, common=exact) for pose in of.poses)
+    off_px = errors(of, matched(of, images=_panels(of, off_px=0.0, size_px=(44.0, 40.0)), poses=poses))
+    assert len(off_px) > 100
+    assert off_px.max() < 2.0
 
 
 @pytest.mark.slow

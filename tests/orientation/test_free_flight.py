@@ -15,7 +15,7 @@ from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.geometry.poses import CameraPose, MeasuredPose
 from pipeline.images.image_files import ImageFile
 from pipeline.orientation._hover import check_baseline
-from pipeline.orientation._plain_model import _keeps_positions
+from pipeline.orientation._starts import _keeps_positions
 from pipeline.orientation.links import LinkFeatures
 from pipeline.orientation.log_checks import judge_log
 from pipeline.orientation.model import orient_photos

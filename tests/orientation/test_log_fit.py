@@ -12,6 +12,7 @@ from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.images.image_files import ImageFile
 from pipeline.orientation.links import fit_link
 from pipeline.orientation.log_checks import judge_log, warn_of_accurate_poses
+from pipeline.orientation.log_fit import find_explained_links
 from pipeline.orientation.model import orient_photos
 from pipeline.orientation.view_graph import ViewGraph
 from tests.support import fuzzing
@@ -62,3 +63,22 @@ def test_a_pose_that_only_claims_to_be_exact_is_replaced_with_the_evidence(monke
     (warning,) = warn_of_accurate_poses(found, judge_log(found))
     assert "stated as accurate" in warning
     assert float(warning.partition("each other by ")[2].split()[0]) > 3.0
+
+
+@pytest.mark.parametrize(("n_matches", "is_kept"), [(25, True), (120, False)])
+def test_only_a_strong_pair_contradicts_a_log_by_its_rotation(n_matches, is_kept):
+    """The rays meet under the logged poses, but the pair has found the other pose that fits them."""
+    rng = np.random.default_rng(0)
+    stated = PoseSigmas(np.full(3, 0.01), np.radians(np.full(3, 1.0)))
+    first = MeasuredPose(np.eye(3), np.zeros(3), stated, stated)
+    poses = {"a": first, "b": replace(first, centre=np.array([1.0, 0.0, 0.0]))}
+    files = dict.fromkeys(poses, ImageFile("", ""))
+    sigmas = dict.fromkeys(poses, LENS_SIGMAS)
+    log = Flight(dict.fromkeys(poses), dict.fromkeys(poses, LENS), poses, lens_sigmas=sigmas, images=files)
+    points = rng.uniform((-2.0, -2.0, 8.0), (3.0, 2.0, 12.0), (n_matches, 3))
+    seen = (LENS.project(points - poses[name].centre) for name in "ba")
+    link = fit_link(*ViewGraph.of(Work(), log).photos[::-1], *seen)
+    # A tilt about the baseline, which the log is uncertain of, makes the rays miss by a few pixels.
+    tilted = replace(poses["b"], rotation=Rotation.from_euler("x", 0.8, degrees=True).as_matrix())
+    other_pose = replace(link, ref_from_src=Rotation.from_euler("z", 23.0, degrees=True).as_matrix())
+    assert bool(find_explained_links([other_pose], replace(log, logged_poses=poses | {"b": tilted}))) == is_kept

@@ -44,6 +44,7 @@ from pipeline.refinement.flight.error_model import (
     hold_open_tilt,
     scale_mode,
     shift_modes,
+    shows_scale_drift,
     tilt_modes,
     with_possible_drift,
 )
@@ -86,6 +87,7 @@ class _Design:
     with_free_tilt: BundleProblem
     fixed_tilts_rad: Floats  # (k, 3) the axes of such tilts, times their sigmas
     steps: TakeoffSteps | None  # of the log, between take-offs
+    slack: Floats | float = 1.0  # the factors by which the sigmas of the initial positions were widened
 
 
 def adjust_flight(
@@ -98,6 +100,9 @@ def adjust_flight(
     design = _build(inputs, options, run)
     with _explain_singular_equations():
         solution = solve_with_variance_components(design.problem, design.steps)
+        if shows_scale_drift(solution.problem, solution.state, require(solution.of_matches)):
+            design = _free_plan(design)
+            solution = solve_with_variance_components(design.problem, design.steps)
         fit = None
         if inputs.reference:
             design, solution, fit = _tie_to_surface(inputs, design, solution)
@@ -111,13 +116,21 @@ def _build(inputs: AdjustmentInputs, options: AdjustmentOptions, run: Map) -> _D
         further.append(vertical)
     sources = [inputs.sources[name] for name in log.priors] if inputs.sources else []
     problem = BundleProblem.from_flight(log, inputs.tracks, inputs.control, run, options, inputs.lengths)
-    problem = replace(problem, further=further, sources=sources, own_sigma=problem.own_sigma * choose_slack(problem))
+    problem = replace(problem, further=further, sources=sources)
     if steps := TakeoffSteps.of(problem, log):
         problem = steps.add_unknowns(problem)
     if inputs.control:
         return _Design(problem, problem, np.zeros((0, 3)), steps)
     with_fixed_tilt, fixed_tilts_rad = hold_open_tilt(problem, log)
     return _Design(with_fixed_tilt, problem, fixed_tilts_rad, steps)
+
+
+def _free_plan(design: _Design) -> _Design:
+    slack = choose_slack(design.problem)
+    problem, with_free_tilt = (
+        replace(one, own_sigma=one.own_sigma * slack) for one in (design.problem, design.with_free_tilt)
+    )
+    return replace(design, problem=problem, with_free_tilt=with_free_tilt, slack=slack)
 
 
 def _tie_to_surface(
@@ -181,7 +194,7 @@ def _model_errors(inputs: AdjustmentInputs, design: _Design, solution: Solution)
     problem = solution.problem
     state = solution.state
     of_matches = require(solution.of_matches)
-    in_place = replace(problem, own_sigma=problem.own_sigma / choose_slack(problem))
+    in_place = replace(problem, own_sigma=problem.own_sigma / design.slack)
     covariances = with_possible_drift(in_place).covariances(state, of_matches)
     tilts_rad = np.vstack([inputs.tilt_sigma_rad * np.eye(3)[:2], design.fixed_tilts_rad])
     modes = find_error_modes(problem, state, of_matches, covariances)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from pipeline.engine.facts import DepthFacts, FuseFacts, IngestFacts, RefineFacts
@@ -28,7 +29,7 @@ _STAC_ITEM = "points.stac.json"
 def run(config: FuseConfig, context: Context) -> str:
     """Fuses the depths tile by tile; writes `points`, their `observations` and a STAC item."""
     inputs = _load(context)
-    tile_m, dense_tile_m = _choose_tiles(config, inputs)
+    tile_m, dense_tile_m = _choose_tiles(config, inputs, context)
     limits = FusionLimits(config.min_observations, config.voxel_m, tile_m)
     folders = FusionFolders(context.scratch, context.output_path("points"), context.output_path("observations"))
     points = fuse_points(inputs, limits, folders, context)
@@ -65,11 +66,11 @@ def _load_transform(context: Context) -> FrameTransform:
     return transform
 
 
-def _choose_tiles(config: FuseConfig, inputs: FuseInputs) -> tuple[int, int]:
+def _choose_tiles(config: FuseConfig, inputs: FuseInputs, context: Context) -> tuple[int, int]:
     """The edges for sparse points, and for dense ones, which fill the smaller tiles."""
     if config.tile_m:
         return config.tile_m, config.tile_m
-    enlarged_m, least_m = propose_tile_sizes(inputs)
+    enlarged_m, least_m = propose_tile_sizes(inputs, partial(context.map_each, label="shards"))
     if not config.fits_voxels(least_m):
         least_m = USUAL_TILE_M
     return enlarged_m if config.fits_voxels(enlarged_m) else least_m, least_m

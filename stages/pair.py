@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from pipeline.engine.facts import IngestFacts, MeasuredScene
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
@@ -16,7 +18,7 @@ from stages.runs.settings import PairConfig
 
 def run(config: PairConfig, context: Context) -> str:
     """Checks all candidate pairs and writes `pairs`."""
-    pairs = choose_pairs(_load(context), copy_settings(config, PairOptions))
+    pairs = choose_pairs(_load(context), copy_settings(config, PairOptions), partial(context.map_each, label="photos"))
     context.write("pairs", pairs.table)
     context.record_facts(pairs.facts)
     if pairs.scene.warning:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
+from itertools import chain
 from pathlib import Path
 
 import numpy as np
@@ -12,6 +14,7 @@ from scipy.spatial import KDTree
 
 from pipeline.depth.estimation import label_parts
 from pipeline.engine.tables import parquet_files, row_runs
+from pipeline.engine.work import Map
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
 from pipeline.refinement.control.gcp_solver import meet_lines
@@ -26,15 +29,16 @@ _LEAST_BASELINE = 0.05
 _BESIDE_RAD = np.radians(45.0)
 
 
-def measure_distances(depths: Path, method: str) -> dict[str, float]:
+def measure_distances(depths: Path, method: str, run: Map = map) -> dict[str, float]:
     """The median kept depth of each ref frame, m; reads one file at a time."""
-    found: dict[str, float] = {}
-    for file in parquet_files(depths):
-        table = pq.ParquetFile(file).read(["frame_id", "method", "kept", "depth_m"], use_threads=False)
-        kept = table.filter(pc.and_(table.column("kept"), pc.equal(table.column("method"), method)))
-        depth_m = kept.column("depth_m").to_numpy()
-        found |= {frame: float(np.median(depth_m[rows])) for frame, rows in row_runs(kept, "frame_id")}
-    return found
+    return dict(chain.from_iterable(run(partial(_measure_distances_in_file, method), parquet_files(depths))))
+
+
+def _measure_distances_in_file(method: str, file: Path) -> list[tuple[str, float]]:
+    table = pq.ParquetFile(file).read(["frame_id", "method", "kept", "depth_m"], use_threads=False)
+    kept = table.filter(pc.and_(table.column("kept"), pc.equal(table.column("method"), method)))
+    depth_m = kept.column("depth_m").to_numpy()
+    return [(frame, float(np.median(depth_m[rows]))) for frame, rows in row_runs(kept, "frame_id")]
 
 
 def measure_beside_share(

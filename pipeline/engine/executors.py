@@ -15,10 +15,10 @@ import threading
 import time
 import uuid
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import CancelledError, Future, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import cache, partial
 from itertools import chain, islice
 from multiprocessing.process import BaseProcess
@@ -28,6 +28,7 @@ from typing import Any, Protocol, Self, TypeVar
 
 from pipeline.engine.errors import MissingDependencyError, ResourceError, UsageError
 from pipeline.engine.extras import install_command
+from pipeline.engine.machine import usable_cores
 from pipeline.engine.versions import source_digest
 
 # Shards already use all cores, and the number of BLAS threads would change the last digits of results.
@@ -35,6 +36,7 @@ _THREAD_COUNT_VARIABLES = (
     "OMP_NUM_THREADS",
     "OPENBLAS_NUM_THREADS",
     "MKL_NUM_THREADS",
+    "VECLIB_MAXIMUM_THREADS",
     "NUMEXPR_NUM_THREADS",
     "OPENCV_FOR_THREADS_NUM",
 )
@@ -64,6 +66,8 @@ Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 _TIMEOUT_S = 30.0
+# While a shard is under way, the workers of a cluster are counted this often.
+_RECOUNT_S = 1.0
 
 
 def import_quickly(module: str) -> ModuleType:
@@ -136,6 +140,11 @@ class ProcessExecutor:
         self._pool: ProcessPoolExecutor | None = None
         self._others: frozenset[BaseProcess] = frozenset()
         self._starting = threading.Lock()
+
+    @property
+    def jobs(self) -> int:
+        """The number of processes."""
+        return self._jobs
 
     def prepare(self, module: str) -> None:
         """As `Executor.prepare`. On Linux the workers then start as copies of this process, and import nothing."""
@@ -219,6 +228,11 @@ class GrowingExecutor:
         self._inner = local_executor(self._jobs)
         self._open_maps = 0
         self._changing = threading.Lock()
+
+    @property
+    def jobs(self) -> int:
+        """The number of processes so far."""
+        return self._jobs
 
     def prepare(self, module: str) -> None:
         """As `Executor.prepare`."""
@@ -327,25 +341,37 @@ class DaskExecutor:
         source = iter(items)
         # Workers may join at any time, so each shard checks its own.
         function = partial(_run_same_code, source_digest(), function)
+        waiting: deque[Any] = deque()
         with self._cluster_errors():
-            ahead = 2 * max(1, sum(self._client.nthreads().values()))
-            waiting = deque(self._client.submit(function, item, pure=False) for item in islice(source, ahead))
+            self._fill_queue(waiting, function, source)
         while waiting:
-            future = waiting.popleft()
+            future = waiting[0]
             with self._cluster_errors():
-                while not future.done():
-                    with suppress(TimeoutError):
-                        self._distributed.wait(future, timeout=_TIMEOUT_S)
-                        break
+                while not self._wait_briefly(future):
                     self._wait_for_workers()
+                    self._fill_queue(waiting, function, source)
                 failed = future.status == "error" and not isinstance(future.exception(), self._distributed.KilledWorker)
             if failed:
                 # Raises the error of the function.
                 future.result()
             with self._cluster_errors():
-                result: Result = future.result()
-                waiting.extend(self._client.submit(function, item, pure=False) for item in islice(source, 1))
+                result: Result = waiting.popleft().result()
+                self._fill_queue(waiting, function, source)
             yield result
+
+    def _fill_queue(self, waiting: deque[Any], function: Callable[[Item], Result], source: Iterator[Item]) -> None:
+        """Keeps a few shards waiting for each worker that the cluster has by now."""
+        wanted = _AHEAD * max(1, sum(self._client.nthreads().values()))
+        new = islice(source, max(wanted - len(waiting), 0))
+        waiting.extend(self._client.submit(function, item, pure=False) for item in new)
+
+    def _wait_briefly(self, future: Any) -> bool:
+        """Returns whether a shard is done."""
+        try:
+            self._distributed.wait(future, timeout=_RECOUNT_S)
+        except TimeoutError:
+            return False
+        return True
 
     def _wait_for_workers(self) -> None:
         stated = os.environ.get("EPITRANSFER_WAIT_S", "")
@@ -353,6 +379,8 @@ class DaskExecutor:
         try:
             self._client.wait_for_workers(1, timeout=wait_s)
         except TimeoutError as error:
+            if paused := self._list_paused_workers():
+                raise _paused_error(paused) from error
             raise ResourceError(
                 "E-EXEC-06",
                 "the Dask cluster has no workers",
@@ -360,6 +388,11 @@ class DaskExecutor:
                 expected=f"a worker within {wait_s:.0f} s; the variable EPITRANSFER_WAIT_S sets another time",
                 hint=f"on a machine that can read the run folder, run: dask worker {self._address}",
             ) from error
+
+    def _list_paused_workers(self) -> dict[str, int]:
+        """Their memory limits in bytes, by address. Dask pauses a worker whose memory is nearly full."""
+        workers = self._client.scheduler_info(n_workers=-1)["workers"]
+        return {address: one["memory_limit"] for address, one in workers.items() if one["status"] == "paused"}
 
     def _check_workers(self, folder: Path) -> None:
         # A new name, because network file systems cache missing names.
@@ -437,8 +470,25 @@ def _other_code_error(machine: str, found: str) -> ResourceError:
     )  # fmt: skip
 
 
+def _paused_error(limits_bytes: Mapping[str, int]) -> ResourceError:
+    return ResourceError(
+        "E-EXEC-09",
+        "the workers of the Dask cluster are paused, because their memory is nearly full",
+        where=", ".join(limits_bytes),
+        found=f"a limit of {min(limits_bytes.values()) / 2**30:.2g} GiB, of which Dask lets a worker use 80 %",
+        hint="start fewer workers with more memory: dask worker ADDRESS --nthreads 1 --memory-limit 2GiB",
+    )
+
+
 def _exists(path: Path) -> bool:
     return path.exists()
+
+
+def count_local_cores(executor: Executor) -> int:
+    """The cores of this machine that the main process may use while it has no shards under way."""
+    if isinstance(executor, ProcessExecutor | GrowingExecutor):
+        return executor.jobs
+    return usable_cores() if isinstance(executor, DaskExecutor) else 1
 
 
 def local_executor(jobs: int) -> Executor:

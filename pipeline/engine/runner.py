@@ -273,6 +273,8 @@ def run_stage(
     executor: Executor,
     reporter: ProgressReporter,
     later_checks: Callable[[Mapping[str, Any]], None] | None = None,
+    *,
+    starts_workers: bool = False,
 ) -> dict[str, Any]:
     """Runs one stage, commits its outputs and returns its record. After an error the previous outputs stay."""
     state = stage_state(stage, folder, configuration)
@@ -291,6 +293,7 @@ def run_stage(
         left_out=frozenset(outdated),
         key_parts=state.key_parts,
     )
+    context.clock.starts_workers = starts_workers
     for name in outdated:
         context.warn(f"the results of {name} are out of date and not used; update them: {update_command(folder, name)}")
     for name in dict.fromkeys(find_deleted(stage, folder).values()):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ import pyarrow.parquet as pq
 
 from pipeline.engine.earlier_tables import upgrade_table
 from pipeline.engine.errors import InputError
+from pipeline.engine.work import Map
 from schemas import TABLES, SchemaError
 
 _ROW_GROUP = 131_072
@@ -80,14 +82,18 @@ def row_runs(table: pa.Table, column: str) -> Iterator[tuple[Any, slice]]:
     return zip(runs.values.to_pylist(), map(slice, [0, *ends], ends), strict=True)
 
 
-def count_rows(path: Path, columns: Sequence[str]) -> Counter[tuple[Any, ...]]:
+def count_rows(path: Path, columns: Sequence[str], run: Map = map) -> Counter[tuple[Any, ...]]:
     """Number of rows by the values of some columns; reads one file at a time."""
     found: Counter[tuple[Any, ...]] = Counter()
-    for file in parquet_files(path):
-        grouped = read_columns(file, columns).group_by(list(columns), use_threads=False)
-        for row in grouped.aggregate([([], "count_all")]).to_pylist():
-            found[tuple(row[name] for name in columns)] += row["count_all"]
+    for of_file in run(partial(_count_rows_of_file, columns), parquet_files(path)):
+        found.update(of_file)
     return found
+
+
+def _count_rows_of_file(columns: Sequence[str], file: Path) -> dict[tuple[Any, ...], int]:
+    grouped = read_columns(file, columns).group_by(list(columns), use_threads=False)
+    rows = grouped.aggregate([([], "count_all")]).to_pylist()
+    return {tuple(row[name] for name in columns): row["count_all"] for row in rows}
 
 
 def check_table_files(path: Path, name: str) -> None:

@@ -1,16 +1,32 @@
-"""Where the time of a stage goes: to the main process alone, or to shards that many cores can share."""
+"""Where the time of a stage goes: to the main process alone, or to shards and threads that many cores can share.
+
+From these times, a schedule predicts how long the stage takes on other numbers of cores.
+"""
 
 from __future__ import annotations
 
 import heapq
+import pickle
+import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 _CORES = (1, 2, 4, 8, 16, 32, 64)
+# A run on one core cannot measure these; `benchmarks.speed.handover` does. The main process spends them on each shard
+# and its result, on each byte of these, on each step of a thread, and on starting a worker.
+_SHARD_S = 1e-4
+_BYTE_S = 8e-10
+_STEP_S = 3e-5
+_WORKER_S = 0.007
+# Elsewhere than on Linux, the workers then import the program, all at the same time.
+_IMPORT_S = 0.0 if sys.platform == "linux" else 1.0
+# Every so many shards and results are pickled to time their sending.
+_SAMPLE_EVERY = 16
 
 
 def run_timed(function: Callable[[Item], Result], item: Item) -> tuple[Result, float]:
@@ -27,39 +43,103 @@ def schedule_seconds(shards_s: Sequence[float], cores: int) -> float:
     return max(ends_s)
 
 
+@dataclass(slots=True)
+class _Sending:
+    """The times to send some values of one kind to another process, from a sample."""
+
+    n_values: int = 0
+    samples_s: list[float] = field(default_factory=list)
+
+    def add(self, value: object) -> None:
+        """Each end takes about as long, whether it pickles or unpickles."""
+        if self.n_values % _SAMPLE_EVERY == 0:
+            began = time.perf_counter()
+            try:
+                n_bytes = len(pickle.dumps(value, pickle.HIGHEST_PROTOCOL))
+            except (pickle.PicklingError, AttributeError, TypeError):
+                n_bytes = 0
+            self.samples_s.append(time.perf_counter() - began + _BYTE_S * n_bytes)
+        self.n_values += 1
+
+    @property
+    def mean_s(self) -> float:
+        return sum(self.samples_s) / max(len(self.samples_s), 1)
+
+
 class ShardClock:
-    """Collects the times of all maps of a stage."""
+    """Collects the times of all maps and threads of a stage."""
 
     def __init__(self) -> None:
-        self._waited_s = self._longest_s = 0.0
+        self.starts_workers = False  # Whether this stage is the first of its command
+        self._waited_s = 0.0
+        self._handover_s = 0.0  # What the main process spends only if it has workers
+        self._longest_s = 0.0
         self._shared_s = dict.fromkeys(_CORES, 0.0)
 
     def map(
-        self, run: Callable[[Iterable[Item]], Iterable[tuple[Result, float]]], shards: Iterable[Item]
+        self,
+        run: Callable[[Iterable[Item]], Iterable[tuple[Result, float]]],
+        shards: Iterable[Item],
+        job: object = None,
     ) -> Iterator[Result]:
-        """The results of `run`, which times each shard. To make a shard and to use its result counts as serial."""
+        """The results of `run`, which times each shard; each worker first gets the `job`.
+
+        To make a shard and to use its result counts as serial. The next map starts after the last shard.
+        """
         shards_s = []
+        jobs, inputs, results = _Sending(), _Sending(), _Sending()
         try:
-            for result, seconds in self._add_waits(run(self._add_waits(shards, -1.0)), 1.0):
+            for result, seconds in self._add_waits(run(self._add_waits(shards, -1.0, inputs)), 1.0, results):
                 shards_s.append(seconds)
                 yield result
         finally:
-            self._longest_s = max([self._longest_s, *shards_s])
-            for cores in _CORES:
-                self._shared_s[cores] += schedule_seconds(shards_s, cores)
+            began = time.perf_counter()
+            jobs.add(job)
+            self._waited_s += time.perf_counter() - began
+            self._add_shards(shards_s, inputs.mean_s + results.mean_s, jobs.mean_s)
 
-    def _add_waits(self, items: Iterable[Item], sign: float) -> Iterator[Item]:
+    def add_threads(
+        self, *, waited_s: float, locked_s: float, unlocked_s: float, critical_path_s: float, n_to_hand_over: int
+    ) -> None:
+        """Counts steps that threads share. No schedule that keeps them busy takes longer (Graham, 1966)."""
+        self._waited_s += waited_s - locked_s
+        handover_s = _STEP_S * n_to_hand_over
+        self._handover_s += handover_s
+        self._shared_s[1] += unlocked_s
+        for cores in _CORES[1:]:
+            self._shared_s[cores] += handover_s + critical_path_s + (unlocked_s - critical_path_s) / cores
+
+    def _add_shards(self, shards_s: Sequence[float], sending_s: float, job_s: float) -> None:
+        self._longest_s = max([self._longest_s, *shards_s])
+        self._shared_s[1] += sum(shards_s)
+        if not shards_s:
+            return
+        in_main_s = _SHARD_S + sending_s
+        self._handover_s += job_s + len(shards_s) * in_main_s
+        # The main process sends while the workers work, on the same cores. With many, they wait for it.
+        with_sending_s = [seconds + sending_s + in_main_s for seconds in shards_s]
+        least_s = len(shards_s) * in_main_s + with_sending_s[-1]
+        for cores in _CORES[1:]:
+            self._shared_s[cores] += 2.0 * job_s + max(schedule_seconds(with_sending_s, cores), least_s)
+
+    def _add_waits(self, items: Iterable[Item], sign: float, sending: _Sending) -> Iterator[Item]:
         began = time.perf_counter()
         for item in items:
-            self._waited_s += sign * (time.perf_counter() - began)
+            arrived = time.perf_counter()
+            sending.add(item)
+            # The sample is no part of the work. That of a shard lies within the wait for a result.
+            self._waited_s += sign * (arrived - began) + max(sign, 0.0) * (time.perf_counter() - arrived)
             yield item
             began = time.perf_counter()
 
     def to_json(self, stage_s: float) -> dict[str, Any]:
         """The fields for the record of a stage that took so long."""
-        serial_s = max(stage_s - self._waited_s, 0.0)
+        alone_s = max(stage_s - self._waited_s, 0.0)
+        by_cores = {1: alone_s + self._shared_s[1]}
+        for cores in _CORES[1:]:
+            by_cores[cores] = alone_s + self.starts_workers * (_IMPORT_S + cores * _WORKER_S) + self._shared_s[cores]
         return {
-            "serial_seconds": round(serial_s, 3),
+            "serial_seconds": round(alone_s + self._handover_s, 3),
             "longest_shard_seconds": round(self._longest_s, 3),
-            "seconds_by_cores": {str(cores): round(serial_s + one, 3) for cores, one in self._shared_s.items()},
+            "seconds_by_cores": {str(cores): round(seconds, 3) for cores, seconds in by_cores.items()},
         }

@@ -7,12 +7,13 @@ import uuid
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import cached_property, partial
-from itertools import islice
+from itertools import chain, islice, starmap
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, TypeVar
 
-from pipeline.engine.executors import Executor, SerialExecutor, limit_threads
+from pipeline.engine._threads import Threads
+from pipeline.engine.executors import Executor, SerialExecutor, count_local_cores, limit_threads
 from pipeline.engine.progress import ProgressReporter, run_counted
 from pipeline.engine.timing import ShardClock, run_timed
 
@@ -55,6 +56,11 @@ class Work:
         """The times of the shards so far."""
         return ShardClock()
 
+    @property
+    def threads(self) -> Threads:
+        """For steps that share large arrays. They run while the workers rest."""
+        return Threads(count_local_cores(self.executor), self.clock)
+
     @cached_property
     def _own_folder(self) -> TemporaryDirectory[str]:
         return TemporaryDirectory(prefix="epitransfer.", ignore_cleanup_errors=True)
@@ -93,7 +99,7 @@ class Work:
             if not isinstance(self.executor, SerialExecutor):
                 # The function often holds the whole flight. Workers read it once, and not with every shard.
                 work = partial(_run_job, save_part(job, function), finished)
-            yield from self.clock.map(partial(self.executor.map, partial(run_timed, work)), shards)
+            yield from self.clock.map(partial(self.executor.map, partial(run_timed, work)), shards, function)
             job.unlink(missing_ok=True)
 
     def map_each(
@@ -112,6 +118,16 @@ class Work:
         # Starting workers takes longer than one item.
         here = here or total == 1
         return self.map(partial(apply_to_one, function), items, shard=1, label=label, here=here, total=total)
+
+
+def map_items(run: Map, function: Callable[..., Result], items: Sequence[tuple[Any, ...]], shard: int) -> list[Result]:
+    """The results of a quick function for many tuples of arguments, in shards of so many."""
+    shards = [items[start : start + shard] for start in range(0, len(items), shard)]
+    return list(chain.from_iterable(run(partial(_apply_to_each, function), shards)))
+
+
+def _apply_to_each(function: Callable[..., Result], items: Sequence[tuple[Any, ...]]) -> list[Result]:
+    return list(starmap(function, items))
 
 
 def save_part(file: Path, value: object) -> Path:

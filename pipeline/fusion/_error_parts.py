@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -12,12 +13,13 @@ import pyarrow.compute as pc
 from pipeline.engine.facts import LoosePiece, MapAccuracy, SeparateParts, require
 from pipeline.engine.flight_label import FlightLabel
 from pipeline.engine.tables import count_rows, parquet_files, read_columns
+from pipeline.engine.work import Map
 from pipeline.flight import numpy_column
 from pipeline.fusion._map_parts import select_large_parts, split_into_parts
 from pipeline.geodesy.crs import MetricTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry._datum import SCALE, UP, DatumCovariance, height_jacobian
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import Floats, Singles
 from pipeline.geometry.groups import rows_by_group
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
@@ -72,15 +74,16 @@ def summarize_errors(points: PointDataset, sample: pa.Table, separate: SeparateP
     )
 
 
-def predict_depth_error(depths: Path, method: str) -> float:
+def predict_depth_error(depths: Path, method: str, run: Map = map) -> float:
     """The median sigma of the kept depths of a method, as a share."""
-    shares = []
-    for file in parquet_files(depths):
-        table = read_columns(file, ["method", "kept", "depth_m", "sigma_depth_m"])
-        kept = table.filter(pc.field("kept") & (pc.field("method") == method))
-        share = numpy_column(kept, "sigma_depth_m") / numpy_column(kept, "depth_m")
-        shares.append(share[::_DEPTH_STEP].astype(np.float32))
-    return float(np.median(np.concatenate(shares)))
+    return float(np.median(np.concatenate(list(run(partial(_sample_depth_errors, method), parquet_files(depths))))))
+
+
+def _sample_depth_errors(method: str, file: Path) -> Singles:
+    table = read_columns(file, ["method", "kept", "depth_m", "sigma_depth_m"])
+    kept = table.filter(pc.field("kept") & (pc.field("method") == method))
+    share = numpy_column(kept, "sigma_depth_m") / numpy_column(kept, "depth_m")
+    return np.asarray(share[::_DEPTH_STEP], np.float32)
 
 
 def _find_loose_piece(sample: pa.Table, shape_m: Floats, local_m: Floats, step: int) -> LoosePiece | None:

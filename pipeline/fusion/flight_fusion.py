@@ -43,18 +43,17 @@ def fuse_depths(
     """Fuses the files of `depths`; returns the tiles, the counts, and a few observations from all over the flight."""
     flight = scene.flight
 
-    def subset(file: Path) -> tuple[Path, FusionInputs]:
-        pairs = [flight.pairs[pair_id] for pair_id in distinct_texts(file, "pair_id")]
-        frames = frames_of_pairs(pairs)
-        if scene.further_depths:
-            frames += distinct_texts(scene.further_depths / file.name, "src_frame_id")
-        return file, scene.subset(frames, pairs)
+    def subset(file: Path, named: tuple[list[str], list[str]]) -> tuple[Path, FusionInputs]:
+        pair_ids, further_frames = named
+        pairs = [flight.pairs[pair_id] for pair_id in pair_ids]
+        return file, scene.subset(frames_of_pairs(pairs) + further_frames, pairs)
 
+    contents = list(work.map_each(partial(_list_contents, scene.further_depths), depths, "shards"))
     spread_pairs = frozenset(pair_number(flight.pose_covariances, pair) for pair in flight.spread_pairs())
     spill = partial(_spill_shard, spread_pairs, folders.scratch, limits.tile_m)
     spread: list[DepthObservations] = []
     frames: dict[str, set[int]] = {}
-    for some, by_tile in work.map_each(spill, map(subset, depths), "shards", total=len(depths)):
+    for some, by_tile in work.map_each(spill, map(subset, depths, contents), "shards", total=len(depths)):
         spread += some
         for tile, seen in by_tile.items():
             frames.setdefault(tile, set()).update(seen.tolist())
@@ -65,6 +64,12 @@ def fuse_depths(
     fused = list(work.map_each(partial(_fuse_tile, limits, folders), items, "tiles", total=len(tiles)))
     written = sorted((tile for files, _ in fused for tile in files), key=attrgetter("name"))
     return written, FusionCounts.sum(counts for _, counts in fused), spread
+
+
+def _list_contents(further_depths: Path | None, file: Path) -> tuple[list[str], list[str]]:
+    """The pairs in a file of `depths`, and the frames in which its points were found again."""
+    further = distinct_texts(further_depths / file.name, "src_frame_id") if further_depths else []
+    return distinct_texts(file, "pair_id"), further
 
 
 def _spill_shard(

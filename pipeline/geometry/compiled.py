@@ -35,6 +35,11 @@ def in_place(function: Function) -> Function:
     return _kernel(function, allocates=False)
 
 
+def unlocked(function: Function) -> Function:
+    """As `in_place`, for a function that lets other threads run meanwhile."""
+    return _kernel(function, allocates=False, is_unlocked=True)
+
+
 def inlined(function: Function) -> Function:
     """Lets compiled functions call a function, which must not allocate arrays. For Python it stays as it is."""
     register_jitable(**_OPTIONS, _nrt=False)(function)
@@ -57,8 +62,8 @@ class _NotOnDiskError(Exception):
     pass
 
 
-def _kernel(function: Any, *, allocates: bool) -> Any:
-    jit = numba.njit(**_OPTIONS, _nrt=allocates)
+def _kernel(function: Any, *, allocates: bool, is_unlocked: bool = False) -> Any:
+    jit = numba.njit(**_OPTIONS, _nrt=allocates, nogil=is_unlocked)
     kernel = jit(function)
     # Numba has no public place for another cache. If a version lacks this one, each process compiles for itself.
     if hasattr(getattr(kernel, "_cache", None), "load_overload"):

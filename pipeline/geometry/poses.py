@@ -257,10 +257,12 @@ class PoseCovariances:
 
     def subset(self, frames: Iterable[str]) -> PoseCovariances:
         """Only the covariances between these frames, and with the lens errors; the indices do not change."""
-        wanted = np.zeros(len(self.index), np.bool_)
-        wanted[[self.index[name] for name in (*frames, LENS) if name in self.index]] = True
-        one, other = np.divmod(self.pair_keys, max(len(self.index), 1))
-        kept = wanted[one] & wanted[other]
+        count = max(len(self.index), 1)
+        wanted = np.array(sorted({self.index[name] for name in (*frames, LENS) if name in self.index}), np.int64)
+        # The keys of a frame follow each other.
+        limits = np.searchsorted(self.pair_keys, count * np.column_stack([wanted, wanted + 1])).tolist()
+        rows = np.concatenate([np.arange(0), *(np.arange(start, stop) for start, stop in limits)])
+        kept = rows[np.isin(self.pair_keys[rows] % count, wanted)]
         return PoseCovariances(self.index, self.pair_keys[kept], self.blocks[kept], self.datum)
 
     def covariance_blocks(self, one: Ints, other: Ints) -> tuple[Floats, Bools]:

@@ -127,7 +127,7 @@ def _adjust_at_positions(graph: ViewGraph, log: Flight, cameras: Sequence[Camera
         graph.refit(graph.list_links())
     links = choose_links(graph.list_links(), log, graph.options)
     calibrated = replace(log, cameras=dict(zip(log.logged_poses, cameras, strict=True)))
-    model = position_photos(calibrated, links, graph.options, logged_lengths=True)
+    model = position_photos(calibrated, links, graph.options, logged_lengths=True, run=graph.context.map_each)
     if 2 * len(model.noise_m) <= len(model.poses):
         return None
     return adjust_model(graph.context, replace(model, log=log), links, graph.options)

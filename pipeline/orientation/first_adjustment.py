@@ -69,8 +69,8 @@ def adjust_poses(
         cameras[name] = replace(log.cameras[name], readout_s=0.0, turn_rad=(0.0, 0.0, 0.0))
         sigmas[name] = replace(log.lens_sigmas[name], readout_s=0.0, aspect=0.0)
     flight = replace(log, prior_poses=priors, cameras=cameras, lens_sigmas=sigmas)
-    tracks = build_tie_tracks(list_ties(log, links), list(priors), context.scratch)
-    problem = BundleProblem.from_flight(flight, tracks, run=context.map_each)
+    tracks = build_tie_tracks(list_ties(log, links), list(priors), context.scratch, run=context.map_each)
+    problem = replace(BundleProblem.from_flight(flight, tracks, run=context.map_each), threads=context.threads)
     rotations = np.array([log.logged_poses[name].rotation for name in priors])
     (state, focal), lenses = _solve(problem, rotations, options), problem.lenses
     adjusted = lenses.adjusted_cameras(state.lens)

@@ -10,15 +10,16 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from pipeline.engine.work import Map, map_items
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.geometry.groups import label_components, rows_by_group
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.robust_fit import fit_most, huber
 from pipeline.orientation.graph_averaging import average_differences
-from pipeline.orientation.links import Link
+from pipeline.orientation.links import PHOTO_SHARD, Link
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.rotation_averaging import GlobalRotations
-from pipeline.orientation.tracks import NumberedFeatures
+from pipeline.orientation.tracks import find_same_features
 from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends, scene_distance
 
 # Sigma of the ratio of two baselines, as a share: from the planes of a flat scene, and from the points that both see.
@@ -46,6 +47,7 @@ def position_cameras(
     rotations: GlobalRotations,
     options: OrientationOptions = ALL_RULES,
     centres_m: Floats | None = None,
+    run: Map = map,
 ) -> FreeNetwork:
     """The poses of a connected part, whose links count the photos from 0.
 
@@ -56,7 +58,7 @@ def position_cameras(
     spread = np.maximum([link.spread for link in links], _LEAST_NEARNESS)
     length, rigid = np.ones(1), np.ones(1, np.bool_)
     if len(links) > 1:
-        pairs, ratios, sigmas = _compare_baselines(ends, links, spread)
+        pairs, ratios, sigmas = _compare_baselines(ends, links, spread, run)
         length = np.exp(average_differences(pairs, ratios[:, None], sigmas, votes[pairs].min(axis=1) / sigmas)[0][:, 0])
         rigid = _find_rigid(ends, pairs, sigmas)
     length /= np.median(length / spread)
@@ -70,30 +72,46 @@ def position_cameras(
     return FreeNetwork(CameraPose(rotation, centre), length, votes, fitting & rigid)
 
 
-def _compare_baselines(ends: Ints, links: Sequence[Link], spread: Floats) -> tuple[Ints, Floats, Floats]:
+def _compare_baselines(ends: Ints, links: Sequence[Link], spread: Floats, run: Map) -> tuple[Ints, Floats, Floats]:
     """The pairs (p, 2) of links with a photo in common; the logarithm of their ratio of lengths, and its sigma.
 
     A point that three photos see has one distance from the middle one, and each link gives it in baselines.
     """
-    found, features = [], NumberedFeatures.of(links)
+    jobs = []
+    is_flat = np.array([link.normal for link in links]).any(axis=1)
     for sides in rows_by_group(ends.ravel()).values():
-        rows, seen = sides // 2, [links[side // 2].seen_from(is_ref=side % 2 == 0) for side in sides.tolist()]
-        matched = np.concatenate(
-            [features.of_links[side // 2][: len(links[side // 2].nearness), side % 2] for side in sides]
-        )
-        tables = _tabulate_nearness(seen, matched, features.pixels, [links[row].normal.any() for row in rows])
-        one, other = np.triu_indices(len(rows), 1)
-        pairs = np.column_stack([rows[one], rows[other]])
-        ratio, sigma = np.diff(np.log(spread[pairs]))[:, 0], np.full(len(one), _GUESSED_SIGMA)
-        is_wide = spread[pairs].min(axis=1) > LEAST_SPREAD
-        for table, its_sigma in zip(tables, _RATIO_SIGMAS, strict=True):
-            ratios = np.sort(table[other] - table[one], axis=1)
-            shared = np.count_nonzero(np.isfinite(ratios), axis=1)
-            is_tied = is_wide & (shared >= _FEWEST_SHARED)
-            ratio[is_tied], sigma[is_tied] = ratios[np.arange(len(one)), shared // 2][is_tied], its_sigma
-        found.append((pairs, ratio, sigma))
-    pairs, ratio, sigma = map(np.concatenate, zip(*found, strict=True))
+        rows = sides // 2
+        pixels = [links[side // 2].src_px if side % 2 else links[side // 2].ref_px for side in sides.tolist()]
+        nearness = [links[side // 2].nearness[:, side % 2] for side in sides.tolist()]
+        counts = np.array([[len(one), len(other)] for one, other in zip(pixels, nearness, strict=True)])
+        jobs.append((rows, spread[rows], is_flat[rows], counts, np.concatenate(pixels), np.concatenate(nearness)))
+    pairs, ratio, sigma = map(np.concatenate, zip(*map_items(run, _compare_at_photo, jobs, PHOTO_SHARD), strict=True))
     return pairs, ratio, sigma
+
+
+def _compare_at_photo(
+    rows: Ints, spread: Floats, is_flat: Bools, counts: Ints, pixels: Singles, nearness: Singles
+) -> tuple[Ints, Floats, Floats]:
+    """The same for the k links of one photo. `counts` (k, 2) are those of their pixels, and of their nearness."""
+    feature = find_same_features(pixels.astype(np.float64))
+    starts = np.cumsum(counts, axis=0) - counts
+    seen = []
+    matched = []
+    for (first_pixel, first_value), count in zip(starts.tolist(), counts[:, 1].tolist(), strict=True):
+        seen.append((pixels[first_pixel:][:count], nearness[first_value:][:count]))
+        matched.append(feature[first_pixel:][:count])
+    tables = _tabulate_nearness(seen, np.concatenate(matched), pixels.astype(np.float64), is_flat.tolist())
+    one, other = np.triu_indices(len(rows), 1)
+    ratio = np.log(spread[other]) - np.log(spread[one])
+    sigma = np.full(len(one), _GUESSED_SIGMA)
+    is_wide = np.minimum(spread[one], spread[other]) > LEAST_SPREAD
+    for table, its_sigma in zip(tables, _RATIO_SIGMAS, strict=True):
+        ratios = np.sort(table[other] - table[one], axis=1)
+        shared = np.count_nonzero(np.isfinite(ratios), axis=1)
+        is_tied = is_wide & (shared >= _FEWEST_SHARED)
+        ratio[is_tied] = ratios[np.arange(len(one)), shared // 2][is_tied]
+        sigma[is_tied] = its_sigma
+    return np.column_stack([rows[one], rows[other]]), ratio, sigma
 
 
 def _tabulate_nearness(
@@ -102,7 +120,7 @@ def _tabulate_nearness(
     """Two tables (k, p) of the logarithm of the nearness in the k links of a photo, NaN where unknown.
 
     The first is at a few pixels, by the plane of each link that has one; the second is at the matches themselves.
-    `matched` has the features of all these matches, and `pixels` (f, 2) those of the flight's features.
+    `matched` has the features of all these matches, and `pixels` (f, 2) those of the photo's features.
     """
     features, column = np.unique(matched, return_inverse=True)
     at_matches, on_planes = np.full((len(seen), len(features) + 1), np.nan), np.full((len(seen), _PLANE_PIXELS), np.nan)

@@ -9,6 +9,7 @@ from itertools import compress
 
 import numpy as np
 
+from pipeline.engine.work import Map
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Ints
 from pipeline.orientation._planar_ambiguity import choose_poses_by_positions
@@ -29,10 +30,10 @@ def start_reconstruction(graph: ViewGraph, log: Flight) -> Reconstruction:
     options = graph.options
     graph.link_neighbours()
     links = choose_links(graph.list_links(), log, graph.options)
-    model = position_photos(log, links, options)
+    model = position_photos(log, links, options, run=graph.context.map_each)
     if options.repeated_scenes and model.contradicting > options.other_flight_share and match_by_log(graph):
         links = choose_links(graph.list_links(), log, graph.options)
-        model = replace(position_photos(log, links, options), is_repeated=True)
+        model = replace(position_photos(log, links, options, run=model.run), is_repeated=True)
     model = adjust_model(graph.context, model, links, options)
     # Without positions, even a slightly wrong lens misjudges the lengths of links with little overlap.
     is_free = not model.is_held[np.argmax(np.bincount(model.parts)[model.parts])]
@@ -58,22 +59,24 @@ def change_lenses(graph: ViewGraph, model: Reconstruction, revised: Flight) -> R
 
 
 def position_photos(
-    log: Flight, links: Sequence[Link], options: OrientationOptions, *, logged_lengths: bool = False
+    log: Flight, links: Sequence[Link], options: OrientationOptions, *, logged_lengths: bool = False, run: Map = map
 ) -> Reconstruction:
     """The coarse poses that some links give; see `fit_coarse_poses`."""
-    coarse = fit_parts(log, links, options, logged_lengths=logged_lengths)
+    coarse = fit_parts(log, links, options, logged_lengths=logged_lengths, run=run)
     number = {name: k for k, name in enumerate(log.logged_poses)}
     poses = {number[name]: pose for name, pose in coarse.poses.items()}
     noise_m = {number[name]: coarse.noise_m[name] for name, pose in coarse.poses.items() if not pose.replaced[2]}
     why = {**dict.fromkeys(coarse.poses, "their matches do not determine it"), **coarse.undetermined}
-    return Reconstruction(log, poses, coarse.fitting, noise_m, undetermined=why, contradicting=coarse.contradicting)
+    return Reconstruction(
+        log, poses, coarse.fitting, noise_m, undetermined=why, contradicting=coarse.contradicting, run=run
+    )
 
 
 def start_other_parts(model: Reconstruction, candidates: Sequence[Link], options: OrientationOptions) -> Reconstruction:
     """The reconstruction with new parts of photos that only link to each other, if positions hold these."""
     links = [link for link in candidates if not model.poses.keys() & link.pair]
     links = list(compress(links, count_votes(links, options) >= options.weak_share))
-    new = position_photos(model.log, links, options)
+    new = position_photos(model.log, links, options, run=model.run)
     if not (held := [link for link in new.links if new.is_held[link.ref]]):
         return model
     both = replace(model, poses={**model.poses, **new.poses}, noise_m={**model.noise_m, **new.noise_m})
@@ -98,7 +101,7 @@ def _start_calibrated(graph: ViewGraph, rough: Reconstruction) -> Reconstruction
     graph.refit([link for pair, link in graph.links.items() if link is earlier.get(pair)])
     links = choose_links(graph.list_links(), log, graph.options)
     calibrated = replace(log, cameras=dict(zip(rough.names, rough.cameras, strict=True)))
-    model = position_photos(calibrated, links, graph.options)
+    model = position_photos(calibrated, links, graph.options, run=rough.run)
     if rough.poses and not model.poses:
         return rough
     model = replace(model, log=log, focal_sigmas=rough.focal_sigmas, is_repeated=rough.is_repeated)

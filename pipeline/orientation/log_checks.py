@@ -13,6 +13,7 @@ from scipy.spatial.transform import Rotation
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import OverruledPoses
 from pipeline.engine.progress import pluralize
+from pipeline.engine.work import Map
 from pipeline.flight import OFFSET_SIGMAS, camera_pose_row
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry._significance import BLUNDER_SIGMAS
@@ -215,7 +216,7 @@ def find_overruled(verdicts: Mapping[str, LogVerdict], dropped: Collection[str] 
     return OverruledPoses(attitudes_deg=attitudes_deg, positions_m=positions_m)
 
 
-def warn_of_accurate_poses(found: Orientation, verdicts: Mapping[str, LogVerdict]) -> Iterator[str]:
+def warn_of_accurate_poses(found: Orientation, verdicts: Mapping[str, LogVerdict], run: Map = map) -> Iterator[str]:
     """The evidence against replaced poses that are stated as more accurate than those from the photos."""
 
     def is_accurate(name: str, verdict: LogVerdict) -> bool:
@@ -229,7 +230,7 @@ def warn_of_accurate_poses(found: Orientation, verdicts: Mapping[str, LogVerdict
     posed = set(np.flatnonzero(has_pose(stack_poses(flight.logged_poses))).tolist()) if verdicts else set()
     wrong = {k for k in posed if names[k] in verdicts and is_accurate(names[k], verdicts[names[k]])}
     if ours := [one for one in found.links if posed.issuperset(one.link.pair) and wrong.intersection(one.link.pair)]:
-        logged = intersect_links([one.link for one in ours], replace(flight, first_poses={}))
+        logged = intersect_links([one.link for one in ours], replace(flight, first_poses={}), run)
         before, after = (np.degrees(np.median([one.error_rad for one in some])) for some in (logged, ours))
         yield (
             f"the poses of {pluralize(len(wrong), 'photo')}, such as {names[min(wrong)]}, are stated as accurate, but "

@@ -7,6 +7,7 @@ from itertools import compress
 
 import numpy as np
 
+from pipeline.engine.work import Map
 from pipeline.flight import Flight
 from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.rotations import vector_from_rotation
@@ -30,12 +31,12 @@ def _is_complete(log: Flight) -> bool:
     return not is_guessed and bool(has_pose(stack_poses(log.logged_poses)).all())
 
 
-def find_confirming_links(links: Sequence[Link], log: Flight, limit_rad: float) -> list[LinkPoints]:
+def find_confirming_links(links: Sequence[Link], log: Flight, limit_rad: float, run: Map = map) -> list[LinkPoints]:
     """The links that confirm the logged poses above level ground; none if too many do not."""
     logged, ends = stack_poses(log.logged_poses), link_ends(links)
     if not _is_complete(log) or len(np.unique(ends)) < _NEARLY_ALL * len(logged.centre):
         return []
-    found = intersect_links(links, log)
+    found = intersect_links(links, log, run)
     miss_rad, across = np.array([points.error_rad for points in found]), ends[:, 0] - ends[:, 1] > 1
     below_m = np.array([points.distance.below_m if points.distance else np.nan for points in found])
     distance_m = np.array([points.distance.distance_m if points.distance else np.nan for points in found])
@@ -72,12 +73,12 @@ def contradicts_attitudes(model: Flight) -> bool:
     return False
 
 
-def find_explained_links(links: Sequence[Link], log: Flight) -> list[LinkPoints]:
+def find_explained_links(links: Sequence[Link], log: Flight, run: Map = map) -> list[LinkPoints]:
     """The links that the log explains within its sigmas; none unless they are nearly all, and most of each photo."""
     if not links or not _is_complete(log):
         return []
     names, ends = list(log.logged_poses), link_ends(links)
-    found = intersect_links(links, log)
+    found = intersect_links(links, log, run)
     is_explained = np.array([_is_explained(one, log, names[one.link.ref], names[one.link.src]) for one in found])
     is_most = 2 * np.bincount(ends.ravel(), is_explained.repeat(2)) > np.bincount(ends.ravel())
     return list(compress(found, is_explained)) if np.mean(is_explained) >= _NEARLY_ALL and is_most[ends].all() else []
@@ -91,8 +92,11 @@ def _is_explained(points: LinkPoints, log: Flight, ref_name: str, src_name: str)
     turn_rad = np.hypot(ref.own.gimbal_rad, src.own.gimbal_rad).max()
     shift_m = np.hypot(ref.own.position_m, src.own.position_m).max()
     sigma_rad = np.hypot(turn_rad, shift_m / points.distance.distance_m if points.distance else 0.0)
-    # A turn towards the other camera hardly makes the rays miss each other.
-    off_rad = np.linalg.norm(vector_from_rotation(ref.rotation @ points.link.ref_from_src @ src.rotation.T))
+    if not points.error_rad < min(BLUNDER_SIGMAS * sigma_rad, LINK_SIGMA_RAD):
+        return False
     # Few matches on a plane fit rotations that are tens of degrees apart.
-    is_near = points.link.n_matches < WEAK_MATCHES or off_rad < BLUNDER_SIGMAS * turn_rad + LINK_SIGMA_RAD
-    return bool(is_near and points.error_rad < min(BLUNDER_SIGMAS * sigma_rad, LINK_SIGMA_RAD))
+    if points.link.n_matches < WEAK_MATCHES:
+        return True
+    # A turn towards the other camera hardly makes the rays miss each other.
+    cosine = 0.5 * (np.vdot(points.link.ref_from_src, ref.rotation.T @ src.rotation) - 1.0)
+    return bool(np.arccos(np.clip(cosine, -1.0, 1.0)) < BLUNDER_SIGMAS * turn_rad + LINK_SIGMA_RAD)

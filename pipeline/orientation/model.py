@@ -112,7 +112,7 @@ def _complete_model(graph: ViewGraph, start: Reconstruction, log: Flight) -> Ori
         model = _grow_model(graph, _adjust(graph, replace(model, noise_m={})))
         result = _place_model(graph.context, model, options)
     # 10: check of the log.
-    if contradicts_attitudes(result.flight) and (explained := find_explained_links(model.links, log)):
+    if contradicts_attitudes(result.flight) and (explained := find_explained_links(model.links, log, model.run)):
         result = replace(_keep_log(log, explained), is_repeated=model.is_repeated, is_log_kept=True)
     unfit_share = measure_unfit_share(model, graph.list_links(), options)
     return OrientedModel(replace(result, unfit_share=unfit_share, undecoded=_list_undecoded(graph, log)), graph, model)
@@ -159,7 +159,7 @@ def _confirm_log(graph: ViewGraph, log: Flight) -> Orientation | None:
     if len(graph.photos) < 2:
         return Orientation(log, [], _list_undecoded(graph, log))
     limit_rad = np.radians(graph.options.confirming_miss_deg)
-    links = find_confirming_links(list(graph.links.values()), log, limit_rad)
+    links = find_confirming_links(list(graph.links.values()), log, limit_rad, graph.context.map_each)
     if not links or contradicts_heading(graph.link_widely(_TELLING_SPREAD, _TELLING_PAIRS), log, limit_rad):
         return None
     return replace(_keep_log(log, links), undecoded=_list_undecoded(graph, log))
@@ -176,7 +176,7 @@ def fit_model(
 ) -> Orientation:
     """First poses, lenses and tie points from these links alone: one start, one adjustment, and the placement."""
     candidates = choose_links(links, log, options)
-    model = adjust_model(context, position_photos(log, candidates, options), candidates, options)
+    model = adjust_model(context, position_photos(log, candidates, options, run=context.map_each), candidates, options)
     return _place_model(context, model, options)
 
 
@@ -191,7 +191,7 @@ def _place_model(context: Work, model: Reconstruction, options: OrientationOptio
     is_log_wrong = model.contradicting > options.other_flight_share
     placed = place_parts(model.to_flight(), links, options, is_log_wrong=is_log_wrong, cache=context.cache)
     flight = replace(log, first_poses=placed.poses)
-    found = intersect_links([link for link in links if names[link.ref] in placed.poses], flight)
+    found = intersect_links([link for link in links if names[link.ref] in placed.poses], flight, context.map_each)
     points = {names[k]: some for k, some in spread_points(found).items()}
     seen = {name: replace(placed.poses[name], distance_m=float(np.median(at[:, 2]))) for name, at in points.items()}
     return replace(

@@ -8,11 +8,13 @@ from itertools import compress
 
 import numpy as np
 
+from pipeline.engine.work import map_items
 from pipeline.flight import FirstPose
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import Floats, Singles
 from pipeline.geometry.epipolar import intersect_rays
 from pipeline.geometry.groups import label_loops
-from pipeline.orientation.links import FEWEST_POINTS, Link
+from pipeline.geometry.robust_fit import find_median
+from pipeline.orientation.links import FEWEST_POINTS, LINK_SHARD, Link, trace_rays
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.reconstruction import Reconstruction
 from pipeline.orientation.view_graph import WEAK_MATCHES, label_parts, link_ends, split_parts
@@ -27,7 +29,7 @@ def filter_links(model: Reconstruction, candidates: Sequence[Link], options: Ori
     A photo that loses all its links loses its pose.
     """
     inside = [link for link in _list_inner_links(model, candidates) if link.pair not in model.contradicted]
-    model = model.with_links([link for link in inside if fits_poses(model, link, options)])
+    model = model.with_links(list(compress(inside, _find_fitting(model, inside, options))))
     is_wrong = _share_agreeing(model) < options.least_agreeing_share
     if not is_wrong.any():
         return model
@@ -110,11 +112,24 @@ def fits_poses(model: Reconstruction, link: Link, options: OrientationOptions) -
     return miss_rad < options.link_error_px * model.measure_pixel(link.ref)
 
 
+def _find_fitting(model: Reconstruction, links: Sequence[Link], options: OrientationOptions) -> list[bool]:
+    """As `fits_poses`, for many links."""
+    jobs = [(link.ref_px, link.src_px, model.poses[link.ref], model.poses[link.src]) for link in links]
+    misses_rad = map_items(model.run, _measure_miss, jobs, LINK_SHARD)
+    limits_rad = (options.link_error_px * model.measure_pixel(link.ref) for link in links)
+    return [miss_rad < limit_rad for miss_rad, limit_rad in zip(misses_rad, limits_rad, strict=True)]
+
+
 def measure_miss(link: Link, ref: FirstPose, src: FirstPose) -> float:
     """The median angle by which the rays of a link miss each other, rad."""
-    in_ref, in_src = link.rays(ref.camera, src.camera)
+    return _measure_miss(link.ref_px, link.src_px, ref, src)
+
+
+def _measure_miss(ref_px: Singles, src_px: Singles, ref: FirstPose, src: FirstPose) -> float:
+    in_ref = trace_rays(ref.camera, ref_px)
+    in_src = trace_rays(src.camera, src_px)
     _, miss_rad = intersect_rays(in_ref @ ref.rotation.T, in_src @ src.rotation.T, src.centre - ref.centre)
-    return float(np.median(np.nan_to_num(miss_rad, nan=np.pi)))
+    return find_median(np.where(np.isnan(miss_rad), np.pi, miss_rad))
 
 
 def _share_agreeing(model: Reconstruction) -> Floats:

@@ -140,7 +140,7 @@ def orient_tables(
         },
     }
     warnings = [*_warn_of_positions(found, options), *warn_of_heights(rows, lenses, found)]
-    warnings += warn_of_accurate_poses(found, verdicts)
+    warnings += warn_of_accurate_poses(found, verdicts, work.map_each)
     tables = replace(revised, frames=rows).tabulate() | _model_tables(rows, lenses, found, verdicts)
     return OrientedTables(tables, facts, verdicts, warnings)
 

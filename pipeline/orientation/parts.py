@@ -10,6 +10,7 @@ from pathlib import Path
 
 import numpy as np
 
+from pipeline.engine.work import Map
 from pipeline.flight import FirstPose, Flight, PhotoTags, select
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.poses import CameraPose
@@ -63,7 +64,7 @@ class _Part:
 
 
 def fit_parts(
-    log: Flight, links: Sequence[Link], options: OrientationOptions, *, logged_lengths: bool = False
+    log: Flight, links: Sequence[Link], options: OrientationOptions, *, logged_lengths: bool = False, run: Map = map
 ) -> CoarseParts:
     """The coarse poses of all parts of a flight."""
     poses, noise_m, undetermined = dict[str, FirstPose](), dict[str, float](), dict[str, str]()
@@ -80,7 +81,9 @@ def fit_parts(
         if len(part.links) == 1 < len(links) and count_votes(part.links, options)[0] < options.weak_share:
             undetermined |= dict.fromkeys(part.names, "too few matches with other photos")
             continue
-        found = fit_coarse_poses(part.links, part.logged, sigma_m, options, part.priors, logged_lengths=logged_lengths)
+        found = fit_coarse_poses(
+            part.links, part.logged, sigma_m, options, part.priors, logged_lengths=logged_lengths, run=run
+        )
         ends = link_ends(part.links)
         contradicting += found.n_contradicting
         posed = np.unique(ends[found.fitting])

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from pipeline.engine.work import Map
 from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.poses import CameraPose
@@ -64,6 +65,7 @@ def fit_coarse_poses(
     priors: VerticalPriors = NO_PRIORS,
     *,
     logged_lengths: bool = False,
+    run: Map = map,
 ) -> CoarsePoses:
     """Fits a connected part. Its links count the photos from 0; logged rotations and positions may be NaN.
 
@@ -72,7 +74,7 @@ def fit_coarse_poses(
     """
     ends = link_ends(links)
     rotations = average_relative_rotations(links, options)
-    shape = position_cameras(links, rotations, options, logged.centre if logged_lengths else None)
+    shape = position_cameras(links, rotations, options, logged.centre if logged_lengths else None, run)
     fit = place_poses(shape.poses, logged, links, sigma_m, priors)
     placed = fit.enu_from_model
     if not fit.scale_sigma < options.largest_scale_sigma:

@@ -9,6 +9,7 @@ from functools import cached_property
 
 import numpy as np
 
+from pipeline.engine.work import Map
 from pipeline.flight import FirstPose, Flight
 from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import Bools, Floats, Ints
@@ -52,6 +53,7 @@ class Reconstruction:
     contradicting: float = 0.0  # Share of the links that contradict the logged positions
     is_settled: bool = False  # Whether another adjustment would change little
     is_repeated: bool = False  # Whether only the log told right matches from false ones
+    run: Map = map  # Spreads the work on its links and tracks
 
     @cached_property
     def names(self) -> list[str]:
@@ -95,7 +97,7 @@ class Reconstruction:
         ref, src = matches.T
         _, miss_rad = intersect_rays(rays[ref], rays[src], centres[src] - centres[ref])
         track = features.join_tracks([matches[miss_rad < LARGEST_ERROR_PX / SIGMA_PX * sigma_rad[ref]]])
-        points, misses = triangulate_tracks(track, centres, rays, sigma_rad)
+        points, misses = triangulate_tracks(track, centres, rays, sigma_rad, self.run)
         is_behind = np.sum((points[track] - centres) * rays, axis=1) <= 0.0
         points[track[is_behind | (misses >= BLUNDER_SIGMAS)]] = np.nan
         seen = np.flatnonzero(np.isfinite(points[track, 0]))

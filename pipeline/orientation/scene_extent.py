@@ -9,8 +9,10 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.facts import Json, MeasuredScene, require
+from pipeline.engine.work import Map, map_items
 from pipeline.flight import Flight, numpy_column, select
 from pipeline.geometry.arrays import Floats
+from pipeline.orientation.links import PHOTO_SHARD
 from pipeline.pairing import PairingFrames, scene_inverse_depths, two_digits
 
 # Typical height of a mapping flight, used if neither log nor photos tell it.
@@ -93,17 +95,18 @@ def find_own_scales(start: Flight, scene: SceneExtent) -> Floats:
     return np.nan_to_num(own_m / np.nanmedian(own_m), nan=1.0)
 
 
-def pairing_frames(start: Flight, scene: SceneExtent) -> PairingFrames:
+def pairing_frames(start: Flight, scene: SceneExtent, run: Map = map) -> PairingFrames:
     """The frames of a flight, under its start poses."""
     cameras = {name: replace(camera, turn_rad=(0.0, 0.0, 0.0)) for name, camera in start.start_cameras().items()}
     different, poses = tuple(dict.fromkeys(cameras.values())), start.start_poses().values()
     # Where the photos confirm the log, they also confirm level ground.
     points = select(start.tie_points, start.first_poses)
+    seen = [(points.get(name), camera) for name, camera in cameras.items()]
     return PairingFrames(
         np.array([pose.rotation for pose in poses]).reshape(-1, 3, 3),
         np.array([pose.centre for pose in poses]).reshape(-1, 3),
         scene.above_ground_m,
         np.array([different.index(camera) for camera in cameras.values()], np.int64),
         different,
-        np.array([scene_inverse_depths(points.get(name), camera) for name, camera in cameras.items()]),
+        np.array(map_items(run if points else map, scene_inverse_depths, seen, PHOTO_SHARD)),
     )

@@ -7,10 +7,14 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from pipeline.engine.work import Map, map_items
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats, Singles
+from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import intersect_rays
-from pipeline.orientation.links import Link
+from pipeline.geometry.poses import MeasuredPose
+from pipeline.geometry.robust_fit import find_median
+from pipeline.orientation.links import LINK_SHARD, Link, trace_rays
 from pipeline.orientation.scene_distance import PairDistance, measure_points
 from pipeline.refinement.feature_tracks import IMAGE_CELLS, grid_cells
 
@@ -29,25 +33,34 @@ class LinkPoints:
     distance: PairDistance | None
 
 
-def intersect_links(links: Sequence[Link], flight: Flight) -> list[LinkPoints]:
+def intersect_links(links: Sequence[Link], flight: Flight, run: Map = map) -> list[LinkPoints]:
     """The tie points under the start poses of a flight, whose order the indices of the links follow."""
-    poses, cameras = flight.start_poses(), flight.start_cameras()
-    names, found = list(poses), []
-    for link in links:
-        ref, src = poses[names[link.ref]], poses[names[link.src]]
-        in_ref, in_src = link.rays(cameras[names[link.ref]], cameras[names[link.src]])
-        one, other, baseline = in_ref @ ref.rotation.T, in_src @ src.rotation.T, src.centre - ref.centre
-        inverse_range, error = intersect_rays(one, other, baseline)
-        usual = float(np.median(np.nan_to_num(error, nan=np.pi)))
-        sigma_rad = np.linalg.norm([usual, ref.own.gimbal_rad.max(), src.own.gimbal_rad.max()])
-        least_rad = min(_LEAST_PARALLAX_RAD, _LEAST_SIGMAS * sigma_rad)
-        good = (inverse_range > 0.0) & (np.linalg.norm(one - other, axis=1) > least_rad)
-        points = one[good] / inverse_range[good, None]
-        of_ref = np.column_stack([link.ref_px[good], points @ ref.rotation[:, 2]]).astype(np.float32)
-        of_src = np.column_stack([link.src_px[good], (points - baseline) @ src.rotation[:, 2]]).astype(np.float32)
-        ahead = of_src[:, 2] > 0.0
-        found.append(LinkPoints(link, usual, of_ref[ahead], of_src[ahead], measure_points(points[ahead], ref, src)))
-    return found
+    cameras = flight.start_cameras()
+    views = [(cameras[name], pose) for name, pose in flight.start_poses().items()]
+    jobs = [(link.ref_px, link.src_px, views[link.ref], views[link.src]) for link in links]
+    intersected = map_items(run, _intersect_matches, jobs, LINK_SHARD)
+    return [LinkPoints(link, *points) for link, points in zip(links, intersected, strict=True)]
+
+
+def _intersect_matches(
+    ref_px: Singles, src_px: Singles, ref_view: tuple[Camera, MeasuredPose], src_view: tuple[Camera, MeasuredPose]
+) -> tuple[float, Singles, Singles, PairDistance | None]:
+    """The fields of `LinkPoints` after its link."""
+    ref_camera, ref = ref_view
+    src_camera, src = src_view
+    one = trace_rays(ref_camera, ref_px) @ ref.rotation.T
+    other = trace_rays(src_camera, src_px) @ src.rotation.T
+    baseline = src.centre - ref.centre
+    inverse_range, error = intersect_rays(one, other, baseline)
+    usual = find_median(np.where(np.isnan(error), np.pi, error))
+    sigma_rad = np.linalg.norm([usual, ref.own.gimbal_rad.max(), src.own.gimbal_rad.max()])
+    least_rad = min(_LEAST_PARALLAX_RAD, _LEAST_SIGMAS * sigma_rad)
+    good = (inverse_range > 0.0) & (np.linalg.norm(one - other, axis=1) > least_rad)
+    points = one[good] / inverse_range[good, None]
+    of_ref = np.column_stack([ref_px[good], points @ ref.rotation[:, 2]]).astype(np.float32)
+    of_src = np.column_stack([src_px[good], (points - baseline) @ src.rotation[:, 2]]).astype(np.float32)
+    ahead = of_src[:, 2] > 0.0
+    return usual, of_ref[ahead], of_src[ahead], measure_points(points[ahead], ref, src)
 
 
 def spread_points(links: Sequence[LinkPoints]) -> dict[int, Floats]:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from pipeline.engine.work import Map
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.groups import label_components, number_groups, rows_by_group, sum_by_group
 from pipeline.geometry.tracks import nearest_pixels
@@ -16,8 +17,8 @@ from pipeline.orientation.links import Link
 _SAME_SHARE = 0.001
 # Rays give a point if they meet at more than this many sigmas.
 _LEAST_ANGLE_SIGMAS = 8.0
-# Features at once; limits the memory.
-_BLOCK = 100_000
+# Features in a shard.
+_SHARD = 20_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,11 +39,7 @@ class NumberedFeatures:
         pixels = np.concatenate([np.zeros((0, 2, 2)), *sides]).reshape(-1, 2)
         first = np.arange(len(photo))
         for rows in rows_by_group(photo).values():
-            own = pixels[rows]
-            earlier, _ = nearest_pixels(own, own, _SAME_SHARE * own.max(), np.arange(len(rows)))
-            first[rows[earlier >= 0]] = rows[earlier[earlier >= 0]]
-        while np.any(first[first] != first):
-            first = first[first]
+            first[rows] = rows[find_same_features(pixels.take(rows, 0))]
         is_first = first == np.arange(len(first))
         of_links = np.split(number_groups(first).reshape(-1, 2), np.cumsum(counts)[:-1])[: len(links)]
         return cls(photo[is_first], pixels[is_first], of_links)
@@ -52,22 +49,49 @@ class NumberedFeatures:
         return label_components(np.concatenate([np.zeros((0, 2), np.int64), *matches]), len(self.photo))
 
 
-def triangulate_tracks(track: Ints, centres: Floats, rays: Floats, sigma_rad: Floats) -> tuple[Floats, Floats]:
+def find_same_features(pixels: Floats) -> Ints:
+    """(n,) for the pixels (n, 2) of one photo, the first row that shows the same blob."""
+    rows = np.arange(len(pixels))
+    earlier, _ = nearest_pixels(pixels, pixels, _SAME_SHARE * pixels.max(), rows)
+    first = np.where(earlier >= 0, earlier, rows)
+    while np.any(first[first] != first):
+        first = first[first]
+    return first
+
+
+def triangulate_tracks(
+    track: Ints, centres: Floats, rays: Floats, sigma_rad: Floats, run: Map = map
+) -> tuple[Floats, Floats]:
     """The point (t, 3) of each track, or NaN; and how far each feature (f,) misses the point of the others, in sigmas.
 
     Each feature has its track, the centre (f, 3) of its camera, a unit ray (f, 3) and its sigma. A miss is NaN where
     the other features give no point.
     """
+    order = np.argsort(track, kind="stable")
+    in_order = track[order]
+    # A shard ends between two tracks.
+    shards = np.split(order, np.unique(np.searchsorted(in_order, in_order[::_SHARD]))[1:])
+    jobs = [(track[rows], centres.take(rows, 0), rays.take(rows, 0), sigma_rad[rows]) for rows in shards]
+    points, misses = map(np.concatenate, zip(*run(_triangulate_shard, jobs), strict=True))
+    by_feature = np.empty(len(track))
+    by_feature[order] = misses
+    return points, by_feature
+
+
+def _triangulate_shard(job: tuple[Ints, Floats, Floats, Floats]) -> tuple[Floats, Floats]:
+    """As `triangulate_tracks`, for the features of successive tracks."""
+    track, centres, rays, sigma_rad = job
+    track = track - track[:1]
     across = np.eye(3) - rays[:, :, None] * rays[:, None, :]
     pulled = np.einsum("nij,nj->ni", across, centres)
     normal, right = sum_by_group(across, track), sum_by_group(pulled, track)
     lengths = np.bincount(track)
     points, _ = _intersect(normal, right, sum_by_group(sigma_rad, track) / lengths)
-    misses, checked = np.full(len(track), np.nan), np.flatnonzero(lengths[track] >= 3)
-    for rows in np.array_split(checked, 1 + len(checked) // _BLOCK):
-        own = track[rows]
-        others, inverse = _intersect(normal[own] - across[rows], right[own] - pulled[rows], sigma_rad[rows])
-        misses[rows] = _measure_misses(others - centres[rows], across[rows], inverse) / sigma_rad[rows]
+    misses = np.full(len(track), np.nan)
+    rows = np.flatnonzero(lengths[track] >= 3)
+    own = track[rows]
+    others, inverse = _intersect(normal[own] - across[rows], right[own] - pulled[rows], sigma_rad[rows])
+    misses[rows] = _measure_misses(others - centres[rows], across[rows], inverse) / sigma_rad[rows]
     return points, misses
 
 

@@ -122,6 +122,7 @@ class ViewGraph:
     _near: Sequence[tuple[Ints, Floats]] = ()  # See `_neighbours`
     is_exhausted: bool = False  # Whether the last search for photos that are left over has found none
     _guided: set[tuple[int, int]] = field(default_factory=set)
+    _large_pairs: dict[int, set[tuple[int, int]]] = field(default_factory=dict)  # Those of `_tried`, by photo
 
     @classmethod
     def of(cls, context: Work, log: Flight, options: OrientationOptions = ALL_RULES) -> ViewGraph:
@@ -218,7 +219,7 @@ class ViewGraph:
 
     def read_large_matches(self, photo: int) -> Iterator[tuple[LinkedPhoto, Floats, Floats]]:
         """Each photo that one was tried with, and all their matches (n, 2): its pixels, then the other's."""
-        for ref, src in sorted(pair for kind, pair in self._tried if kind == LARGE_FEATURES and photo in pair):
+        for ref, src in sorted(self._large_pairs.get(photo, ())):
             files = self.photos[ref].file, self.photos[src].file
             ref_px, src_px = read_matches(name_matches(self._kept, LARGE_FEATURES, *files, LARGE_FEATURES.most))
             yield (self.photos[src], ref_px, src_px) if photo == ref else (self.photos[ref], src_px, ref_px)
@@ -252,7 +253,7 @@ class ViewGraph:
             else np.empty(0, np.uint8)
             for k in range(len(self.photos))
         ]
-        ranked = rank_similar(descriptors, _AMONG)
+        ranked = rank_similar(descriptors, _AMONG, self.context.map_each)
         for number in range(self.options.similar_rounds):
             linked, pairs = _list_linked(self.links, len(self.photos)), []
             for k, (others, votes) in enumerate(ranked):
@@ -324,6 +325,9 @@ class ViewGraph:
         self._tried.update((extractor, pair) for pair in new)
         self._extract(extractor, sorted({k for pair in new for k in pair}))
         is_large, kept = extractor == LARGE_FEATURES, self._kept
+        for pair in new if is_large else ():
+            for photo in pair:
+                self._large_pairs.setdefault(photo, set()).add(pair)
         work = partial(link_photos, self.context.cache, extractor, rectify=is_large, kept=kept, options=self.options)
         jobs = [(self.photos[ref], self.photos[src]) for ref, src in new]
         shards = self.context.map(work, jobs, shard=1 if is_large else _PAIR_SHARD, label="overlaps")

@@ -32,7 +32,9 @@ from pipeline.refinement.pair.refined_pair import NO_INLIER
 from schemas import FEATURES
 
 # Least and most frames in one shard.
-TRACK_SHARD = 2, 32
+TRACK_SHARD = 4, 32
+# Shards grow only once a flight has so many. Each reads the matches of its neighbours too.
+_ENOUGH_SHARDS = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,5 +145,5 @@ def _tracks(pairs: Sequence[PairInliers]) -> Ints:
 
 
 def _shards(frames: Sequence[str]) -> list[Sequence[str]]:
-    size = int(np.clip(len(frames) // 8, *TRACK_SHARD))
+    size = int(np.clip(len(frames) // _ENOUGH_SHARDS, *TRACK_SHARD))
     return [frames[start : start + size] for start in range(0, len(frames), size)]

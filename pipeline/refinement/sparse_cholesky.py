@@ -5,20 +5,18 @@ The unknowns are eliminated in the groups of `nested_dissection`, so each step w
 
 from __future__ import annotations
 
-import weakref
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise, product
-from tempfile import TemporaryFile
 
 import numpy as np
-from scipy.linalg.blas import dsyrk, dtrsm
 from scipy.sparse import csr_array, diags_array, vstack
 
-from pipeline.geometry.arrays import AnyArray, Floats, Ints
+from pipeline.engine._threads import ONE_THREAD, Step, Threads
+from pipeline.geometry.arrays import AnyArray, Floats, Ints, plain
 from pipeline.geometry.compiled import in_place
-from pipeline.geometry.groups import rows_by_group
+from pipeline.refinement._factors import NOT_DETERMINED, Factors
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,18 +27,31 @@ class ReducedCameraSystem:
     gradient: Floats  # (6 k,)
 
 
-# Smallest share of an unknown's information that elimination must leave; less is rounding error.
-_LEAST_PIVOT = 1e-14
-_NOT_DETERMINED = "matches and log do not determine every pose (matrix singular or not finite)"
 # Numbers that wait to be added to the matrix (8 MiB), and columns of the inverse that are computed together.
 _WAITING, _COLUMNS = 1_000_000, 300
 
 
-def _solve_lower(root: Floats, right: Floats, trans: int = 0) -> Floats:
-    """Solves with a lower triangular matrix, or with its transpose. Values are checked once, not at every call."""
-    if not right.size:
-        return right
-    return dtrsm(1.0, root.T, right.reshape(len(root), -1).T, side=1, trans_a=trans).T.reshape(right.shape)
+@dataclass(frozen=True, slots=True)
+class SummedCosts:
+    """Some rows of the upper half of the normal equations, in the units of the unknowns."""
+
+    rows: Ints  # (r,)
+    counts: Ints  # (r,) of the entries in each
+    columns: AnyArray  # (e,)
+    values: Floats  # (e,)
+    gradient: Floats  # (r,)
+
+
+SumCosts = Callable[[Sequence[Sequence[int]], Sequence[ReducedCameraSystem]], SummedCosts]
+
+
+@in_place
+def _add_cost(upper: Floats, total_gradient: Floats, places: Ints, information: Floats, gradient: Floats) -> None:
+    for x in range(len(places)):
+        total_gradient[places[x]] += gradient[x]
+        for y in range(len(places)):
+            if places[x] <= places[y]:
+                upper[places[x], places[y]] += information[x, y]
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +83,27 @@ class _Unknowns:
         # Small integers halve the memory of the entries that wait.
         return np.concatenate([self.components(column) for column in self.rows[keys].T], axis=1, dtype=np.int32)
 
+    def sum_costs(self, keys: Sequence[Sequence[int]], costs: Sequence[ReducedCameraSystem]) -> SummedCosts:
+        """The sum of some costs, each with the keys of its unknowns. It is quick if they share most of these."""
+        of_costs = [self._list_components(self.rows[list(some)]) for some in keys]
+        components = np.unique(np.concatenate([np.arange(0), *of_costs]))
+        information = np.zeros((len(components),) * 2)
+        gradient = np.zeros(len(components))
+        for own, cost in zip(of_costs, costs, strict=True):
+            _add_cost(
+                information, gradient, np.searchsorted(components, own), plain(cost.information), plain(cost.gradient)
+            )
+        scale = self.scale[components]
+        row, column = np.nonzero(information)
+        values = information[row, column] * scale[row] * scale[column]
+        counts = np.bincount(row, minlength=len(components))
+        return SummedCosts(components, counts, components.astype(np.int32)[column], values, gradient * scale)
+
+    def _list_components(self, rows: Ints) -> Ints:
+        """Of vectors with any sizes, one after the other."""
+        sizes = self.ends[rows + 1] - self.ends[rows]
+        return np.arange(sizes.sum()) + np.repeat(self.ends[rows + 1] - np.cumsum(sizes), sizes)
+
     def split(self, values: Floats) -> dict[int, Floats]:
         """Values (n, ...) by key."""
         return dict(zip(self.keys.tolist(), np.split(values, self.ends[1:-1]), strict=True))
@@ -80,14 +112,16 @@ class _Unknowns:
 class LinearSystem:
     """The normal equations of a sparse least squares problem; each unknown is a vector with a key."""
 
-    def __init__(self, units: Mapping[int, Floats], order: Sequence[Ints]) -> None:
+    def __init__(self, units: Mapping[int, Floats], order: Sequence[Ints], threads: Threads = ONE_THREAD) -> None:
         """Starts without any cost.
 
         Args:
             units: Scale of each unknown's components, by key. Matches determine rotations to a microradian and leave a
                 flight free by metres; scaling by the prior sigmas keeps the digits.
             order: The keys in groups, from `elimination_order`.
+            threads: For the factorisation and the covariances.
         """
+        self._threads = threads
         self._unknowns = _Unknowns.of(units, order)
         size = len(self._unknowns.scale)
         self._gradient = np.zeros(size)
@@ -112,6 +146,37 @@ class LinearSystem:
             chosen = [i for i, some in enumerate(keys) if len(some) == count]
             information = np.stack([costs[i].information for i in chosen])
             self._add(np.array([keys[i] for i in chosen]), information, np.stack([costs[i].gradient for i in chosen]))
+
+    @property
+    def sum_costs(self) -> SumCosts:
+        """A function for workers, whose results `add_sums` takes."""
+        return self._unknowns.sum_costs
+
+    def add_sums(self, sums: Iterable[SummedCosts]) -> None:
+        """Adds them a few at a time, which limits the memory."""
+        waiting: list[SummedCosts] = []
+        n_waiting = 0
+        for some in sums:
+            self._gradient[some.rows] += some.gradient
+            waiting.append(some)
+            n_waiting += len(some.values)
+            if n_waiting > max(_WAITING, self._information.nnz // 4):
+                self._add_rows_of(waiting)
+                waiting = []
+                n_waiting = 0
+        if waiting:
+            self._add_rows_of(waiting)
+
+    def _add_rows_of(self, sums: Sequence[SummedCosts]) -> None:
+        size = len(self._gradient)
+        rows = np.concatenate([some.rows for some in sums], dtype=np.int32)
+        ends = np.cumsum(np.concatenate([[0], *(some.counts for some in sums)]), dtype=np.int32)
+        columns = np.concatenate([some.columns for some in sums])
+        stacked = csr_array((np.concatenate([some.values for some in sums]), columns, ends), shape=(len(rows), size))
+        # A sparse product adds the rows of the same unknown without sorting.
+        of_row = csr_array((np.ones(len(rows)), (rows, np.arange(len(rows), dtype=np.int32))), shape=(size, len(rows)))
+        added = of_row @ stacked
+        self._information = csr_array(self._information + added) if self._information.nnz else added
 
     def add_system(self, other: LinearSystem, factor: float) -> None:
         """Adds the costs of a system with the same unknowns, times a factor."""
@@ -180,7 +245,7 @@ class LinearSystem:
         product = upper @ values + upper.T @ values - upper.diagonal() * values
         values -= factors.solve(self._gradient + product)
         if not np.all(np.isfinite(values)):
-            raise np.linalg.LinAlgError(_NOT_DETERMINED)
+            raise np.linalg.LinAlgError(NOT_DETERMINED)
         return self._unknowns.split(values * self._unknowns.scale)
 
     def covariances(self, surplus: float = 1.0) -> Covariances:
@@ -195,182 +260,7 @@ class LinearSystem:
 
     def _factorize(self) -> Factors:
         self._add_waiting()
-        return Factors(self._information, self._unknowns.groups)
-
-
-@dataclass(frozen=True, slots=True)
-class _Front:
-    """A group of unknowns, and the later ones that it is connected to after the elimination of the earlier ones."""
-
-    own: slice
-    later: Ints  # (b,)
-    following: int | None  # The group of the first later one
-
-
-class Factors:
-    """Cholesky factors of the information, group by group.
-
-    They are in a temporary file: those of ten thousand photos would need half a gigabyte of memory.
-    """
-
-    def __init__(self, information: csr_array, ends: Sequence[int]) -> None:
-        """Factorises the information; raises LinAlgError if it is singular.
-
-        Args:
-            information: (n, n) upper half, in the order of elimination.
-            ends: Limits of the groups.
-        """
-        self._ends = ends
-        self._fronts: list[_Front] = []
-        self._file, self._starts = TemporaryFile(), [0]  # noqa: SIM115 - closed with the object
-        weakref.finalize(self, self._file.close)
-        self._recent: dict[int, tuple[Floats, Floats]] = {}
-        whole, place = information.diagonal(), np.zeros(ends[-1], np.int64)
-        # What earlier groups leave for each group: unknowns and information.
-        left: list[list[tuple[Ints, Floats]]] = [[] for _ in ends]
-        for k, (start, end) in enumerate(pairwise(ends)):
-            limits, size = information.indptr[start : end + 1], end - start
-            column, values = (some[limits[0] : limits[-1]] for some in (information.indices, information.data))
-            connected = np.zeros(len(whole), np.bool_)
-            connected[np.concatenate([np.arange(start, end), column, *(at for at, _ in left[k])])] = True
-            unknowns = np.flatnonzero(connected)
-            place[unknowns] = np.arange(len(unknowns))
-            # The upper half of a symmetric matrix: the rows of the group, and the square of the later ones.
-            later = unknowns[size:]
-            top, rest = np.zeros((size, len(unknowns))), np.zeros((len(later), len(later)))
-            top[np.repeat(np.arange(size), np.diff(limits)), place[column]] = values
-            for at, block in left[k]:
-                _add_upper_half(top, rest, place[at], block)
-            left[k].clear()
-            root = _cholesky(top[:, :size].T, whole[start:end])
-            ahead = _solve_lower(root, top[:, size:])
-            following = int(np.searchsorted(ends, later[0], side="right")) - 1 if len(later) else None
-            self._append(_Front(slice(start, end), later, following), root, ahead)
-            if following is not None:
-                left[following].append((later, dsyrk(-1.0, ahead.T, 1.0, rest.T, lower=1, overwrite_c=1).T))
-
-    def _append(self, front: _Front, root: Floats, ahead: Floats) -> None:
-        self._fronts.append(front)
-        self._file.write(np.ascontiguousarray(root).data)
-        self._file.write(np.ascontiguousarray(ahead).data)
-        self._starts.append(self._file.tell())
-
-    def weaken_last(self, factor: float) -> None:
-        """Divides the information about the last group by a factor."""
-        root, _ = self._read(len(self._fronts) - 1)
-        self._file.seek(self._starts[-2])
-        self._file.write((root / np.sqrt(factor)).data)
-
-    def _read(self, k: int) -> tuple[Floats, Floats]:
-        """Matrices of a group of s unknowns that b later ones are connected to.
-
-        L (s, s), the Cholesky factor of its information; (s, b) L^-1 times the information between both.
-        """
-        size, later = self._ends[k + 1] - self._ends[k], len(self._fronts[k].later)
-        both = np.empty(size * (size + later))
-        self._file.seek(self._starts[k])
-        self._file.readinto(both.data)
-        return both[: size * size].reshape(size, size), both[size * size :].reshape(size, later)
-
-    def solve(self, right: Floats) -> Floats:
-        """Information^-1 times `right` (n, ...)."""
-        found = right.copy()
-        for k, front in enumerate(self._fronts):
-            root, ahead = self._read(k)
-            found[front.own] = _solve_lower(root, found[front.own])
-            found[front.later] -= ahead.T @ found[front.own]
-        for k, front in reversed([*enumerate(self._fronts)]):
-            root, ahead = self._read(k)
-            found[front.own] = _solve_lower(root, found[front.own] - ahead @ found[front.later], trans=1)
-        return found
-
-    def columns(self, own: Ints, wanted: Ints) -> tuple[Ints, Floats]:
-        """Columns `own` (c,) of the inverse (r, c), and their rows (r,), which include `wanted`."""
-        chain = self._chain(np.concatenate([own, wanted]))
-        # The next call needs most of the same matrices.
-        self._recent = {k: self._recent.get(k) or self._read(k) for k in chain}
-        groups = [self._fronts[k].own for k in chain]
-        rows = np.concatenate([np.arange(0), *(np.arange(group.start, group.stop) for group in groups)])
-        ends = np.cumsum([0, *(group.stop - group.start for group in groups)]).tolist()
-        steps = [
-            (k, slice(*ends[i : i + 2]), np.searchsorted(rows, self._fronts[k].later)) for i, k in enumerate(chain)
-        ]
-        found = np.zeros((len(rows), len(own)))
-        found[np.searchsorted(rows, own), np.arange(len(own))] = 1.0
-        from_own = set(self._chain(own))
-        for k, here, later in steps:
-            if k in from_own:
-                root, ahead = self._recent[k]
-                found[here] = _solve_lower(root, found[here])
-                found[later] -= ahead.T @ found[here]
-        for k, here, later in reversed(steps):
-            root, ahead = self._recent[k]
-            found[here] = _solve_lower(root, found[here] - ahead @ found[later], trans=1)
-        return rows, found
-
-    def variances(self, rows: csr_array) -> Floats:
-        """(r,) the diagonal of rows information^-1 rows^T, for rows (r, n) of costs that the information includes.
-
-        Their unknowns lie together in a front. The inverse of each front follows from that of the next one (Takahashi,
-        1973), so this takes about as long as two factorisations.
-        """
-        found, filled = np.zeros(rows.shape[0]), np.flatnonzero(np.diff(rows.indptr))
-        first = np.minimum.reduceat(rows.indices, rows.indptr[filled])
-        by_group = rows_by_group(np.searchsorted(self._ends, first, side="right") - 1)
-        chain = self._chain(first)
-        of_later = {k: np.zeros((0, 0)) for k in chain if self._fronts[k].following is None}
-        before: dict[int | None, list[int]] = {}
-        for k in chain:
-            before.setdefault(self._fronts[k].following, []).append(k)
-        for k in reversed(chain):
-            front, inverse = self._fronts[k], _invert_front(*self._read(k), of_later.pop(k))
-            unknowns = np.concatenate([np.arange(front.own.start, front.own.stop), front.later])
-            for earlier in before.get(k, ()):
-                at = np.searchsorted(unknowns, self._fronts[earlier].later)
-                of_later[earlier] = inverse[at[:, None], at]
-            if k in by_group:
-                some = rows[filled[by_group[k]]][:, unknowns]
-                found[filled[by_group[k]]] = some.multiply(some @ inverse).sum(axis=1)
-        return found
-
-    def _chain(self, unknowns: Ints) -> list[int]:
-        """The groups of some unknowns, and all groups that these lead to."""
-        waiting = set((np.searchsorted(self._ends, unknowns, side="right") - 1).tolist())
-        found: set[int] = set()
-        while waiting:
-            k = waiting.pop()
-            found.add(k)
-            following = self._fronts[k].following
-            if following is not None and following not in found:
-                waiting.add(following)
-        return sorted(found)
-
-
-@in_place
-def _add_upper_half(top: Floats, rest: Floats, places: Ints, block: Floats) -> None:
-    """Adds a block (w, w) to the rising rows and columns `places` (w,) of a front with the rows `top` and `rest`."""
-    for x in range(len(places)):
-        skipped = 0 if places[x] < len(top) else len(top)
-        row = top[places[x]] if places[x] < len(top) else rest[places[x] - skipped]
-        for y in range(x, len(places)):
-            row[np.uint64(places[y] - skipped)] += block[x, np.uint64(y)]
-
-
-def _invert_front(root: Floats, ahead: Floats, of_later: Floats) -> Floats:
-    """The covariance of a group and its later unknowns, from its factors and the covariance (b, b) of the latter."""
-    back = _solve_lower(root, np.eye(len(root)), trans=1)
-    follows = back @ -ahead
-    across = follows @ of_later
-    return np.block([[back @ back.T + across @ follows.T, across], [across.T, of_later]])
-
-
-def _cholesky(left: Floats, whole: Floats) -> Floats:
-    found: Floats = np.zeros_like(left)
-    with suppress(np.linalg.LinAlgError):
-        found = np.linalg.cholesky(left).astype(np.float64, copy=False)
-    if not np.all(np.diag(found) ** 2 > _LEAST_PIVOT * whole):
-        raise np.linalg.LinAlgError(_NOT_DETERMINED)
-    return found
+        return Factors(self._information, self._unknowns.groups, self._threads)
 
 
 @dataclass(frozen=True, slots=True)
@@ -433,38 +323,44 @@ class Covariances:
 
         Each group (m, 2) has pairs of the same two sizes a and b, and gets an array (m, a, b).
         """
-        ends, scale = self.unknowns.ends, self.unknowns.scale
-        sizes = np.diff(ends)
+        sizes = np.diff(self.unknowns.ends)
         rows = [self.unknowns.rows[group] for group in groups]
         out = [np.empty((len(row), *(sizes[row[0]] if len(row) else (0, 0)))) for row in rows]
-        every = np.concatenate(rows)
+        pairs = np.concatenate(rows)
         group = np.repeat(np.arange(len(rows)), [len(row) for row in rows])
         place_in_group = np.concatenate([np.arange(len(row)) for row in rows])
         # Compute the columns of the unknown that is eliminated first: few others lie on the way from it.
-        first = np.argmin(every, axis=1)
-        column = every.min(axis=1)
+        column = pairs.min(axis=1)
         order = np.argsort(column, kind="stable")
-        for some in self._batches(column[order]):
-            chosen = order[some]
-            own, which = np.unique(column[chosen], return_inverse=True)
-            own_components = np.concatenate([np.arange(*ends[i : i + 2]) for i in own])
-            starts = np.cumsum([0, *sizes[own]])[which.reshape(-1)]
-            others = np.unique(ends[every[chosen]])
-            # Without unknown lens parameters, the last unknown has no component.
-            places, found = self.factors.columns(own_components, others[others < len(scale)])
-            for k, turned in product(range(len(rows)), (0, 1)):
-                mine = (group[chosen] == k) & (first[chosen] == turned)
-                if not mine.any():
-                    continue
-                pair, at = chosen[mine], place_in_group[chosen[mine]]
-                one, other = every[pair, turned], every[pair, 1 - turned]
-                across = starts[mine][:, None] + np.arange(sizes[one[0]])
-                down = np.searchsorted(places, ends[other])[:, None] + np.arange(sizes[other[0]])
-                block = found[down[:, :, None], across[:, None, :]]
-                block *= scale[self.unknowns.components(other)][:, :, None]
-                block *= scale[self.unknowns.components(one)][:, None, :]
-                out[k][at] = block if turned else block.swapaxes(1, 2)
+        batches = (order[some] for some in self._batches(column[order]))
+        fill = partial(self._fill_blocks, out)
+        self.factors.threads.run([Step([partial(fill, pairs[at], group[at], place_in_group[at])]) for at in batches])
         return out
+
+    def _fill_blocks(self, out: Sequence[Floats], pairs: Ints, group: Ints, place_in_group: Ints) -> None:
+        """Writes the covariances of some pairs (m, 2) of unknowns to their places in the arrays of their groups."""
+        ends = self.unknowns.ends
+        scale = self.unknowns.scale
+        sizes = np.diff(ends)
+        first = np.argmin(pairs, axis=1)
+        own, which = np.unique(pairs.min(axis=1), return_inverse=True)
+        own_components = np.concatenate([np.arange(*ends[i : i + 2]) for i in own])
+        starts = np.cumsum([0, *sizes[own]])[which.reshape(-1)]
+        others = np.unique(ends[pairs])
+        # Without unknown lens parameters, the last unknown has no component.
+        places, found = self.factors.columns(own_components, others[others < len(scale)])
+        for k, turned in product(range(len(out)), (0, 1)):
+            mine = (group == k) & (first == turned)
+            if not mine.any():
+                continue
+            one = pairs[mine, turned]
+            other = pairs[mine, 1 - turned]
+            across = starts[mine][:, None] + np.arange(sizes[one[0]])
+            down = np.searchsorted(places, ends[other])[:, None] + np.arange(sizes[other[0]])
+            block = found[down[:, :, None], across[:, None, :]]
+            block *= scale[self.unknowns.components(other)][:, :, None]
+            block *= scale[self.unknowns.components(one)][:, None, :]
+            out[k][place_in_group[mine]] = block if turned else block.swapaxes(1, 2)
 
     def _batches(self, column: Ints) -> Iterator[slice]:
         """Consecutive pairs (m,) whose unknowns in `column` have few components together."""
@@ -477,5 +373,8 @@ class Covariances:
 
 
 def compile_kernels() -> None:
-    """Compiles the loop for this machine, or reads it from disk."""
-    _add_upper_half(np.zeros((1, 1)), np.zeros((0, 0)), np.zeros(1, np.int64), np.zeros((1, 1)))
+    """Compiles the loops for this machine, or reads them from disk."""
+    factors = Factors(csr_array(np.array([[2.0, 1.0], [0.0, 2.0]])), [0, 1, 2])
+    factors.solve(np.ones(2))
+    _add_cost(np.zeros((1, 1)), np.zeros(1), np.zeros(1, np.int64), np.zeros((1, 1)), np.zeros(1))
+    factors.variances(csr_array(np.eye(2)))

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import numpy as np
 import pyarrow as pa
 
+from pipeline.engine.work import Map
 from pipeline.flight import FramePair
 from pipeline.geometry.arrays import Singles
 from pipeline.geometry.groups import label_named_components
@@ -17,7 +19,7 @@ from pipeline.geometry.matches import MatchRays
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, build_tracks
 from schemas import TIE_MATCHES
 
-_SHARD = 24  # ref frames
+_SHARD = 10  # ref frames
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +65,11 @@ def find_lost_ties(ties: Sequence[TieMatches], inliers: Mapping[tuple[str, str],
 
 
 def build_tie_tracks(
-    ties: Sequence[TieMatches], frames: Sequence[str], folder: Path, through: Sequence[TieMatches] | None = None
+    ties: Sequence[TieMatches],
+    frames: Sequence[str],
+    folder: Path,
+    through: Sequence[TieMatches] | None = None,
+    run: Map = map,
 ) -> list[TrackShard]:
     """The features of each frame with their matches in all other frames; or only the features of `through`."""
     by_ref = _group_by_frame(ties)
@@ -71,11 +77,16 @@ def build_tie_tracks(
         by_ref = {ref: _select_features(by_ref[ref], wanted) for ref, wanted in _group_by_frame(through).items()}
     number = {name: k for k, name in enumerate(frames)}
     refs = [name for name in frames if name in by_ref]
-    shards = []
-    for start in range(0, len(refs), _SHARD):
-        tracks = [build_tracks([*map(_to_inliers, by_ref[ref])], number) for ref in refs[start : start + _SHARD]]
-        shards.append(TrackShard.of(tracks, folder / f"ties-{start}.tracks"))
-    return shards
+    jobs = [
+        ([by_ref[ref] for ref in refs[start : start + _SHARD]], folder / f"ties-{start}.tracks")
+        for start in range(0, len(refs), _SHARD)
+    ]
+    return list(run(partial(_build_shard, number), jobs))
+
+
+def _build_shard(number: Mapping[str, int], job: tuple[Sequence[Sequence[TieMatches]], Path]) -> TrackShard:
+    by_ref, file = job
+    return TrackShard.of([build_tracks([*map(_to_inliers, ties)], number) for ties in by_ref], file)
 
 
 def _group_by_frame(ties: Sequence[TieMatches]) -> dict[str, list[TieMatches]]:

@@ -144,7 +144,7 @@ class _FlightMode(LoggedMode):
         return (PairRefiner(shard, FLIGHT, flight.subset(shard.log.logged_poses), {}) for shard in shards)
 
     def _adjust(self, observed: AdjustmentInputs) -> RefinedFlight:
-        return adjust_flight(observed, self.options.adjustment, self.work.map_each)
+        return adjust_flight(observed, self.options.adjustment, self.work.map_each, self.work.threads)
 
     def _track_wide_pairs(self, joined: FlightTracks) -> tuple[list[tuple[str, str]], list[TrackShard]]:
         """The pairs of the initial orientation that the matches lack, and the tracks through them."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -26,7 +27,7 @@ from pipeline.engine._datasets import map_to_dataset
 from pipeline.engine.facts import DepthFacts, MatchFacts, PairFacts, RefineFacts, require
 from pipeline.engine.run_folder import finished_file
 from pipeline.engine.tables import count_rows, parquet_files, write_table
-from pipeline.engine.work import Work
+from pipeline.engine.work import Map, Work
 from pipeline.flight import Flight, frames_of_pairs, numpy_column, relative_poses_from_table
 from pipeline.geometry.transfer import VirtualView
 from pipeline.images._recent_photos import RecentPhotos
@@ -35,7 +36,7 @@ from pipeline.images.image_files import ImageFile
 from pipeline.pairing import two_digits
 from pipeline.refinement.pair.refined_pair import FLIGHT
 
-_PHOTO_SHARD = 32
+_PHOTO_SHARD = 16
 # Rounding to two digits takes at most this factor away.
 _ROUNDING_ROOM = 1.05
 
@@ -103,16 +104,20 @@ def transfer_depths(
         work, folders.depths, "depths", transfer, plan.split(files), shard=1, label="shards", total=len(files)
     )
 
-    n_kept, rejected = _count_depths(folders.depths, options.methods[0])
+    run = partial(work.map_each, label="shards")
+    counts = count_rows(folders.depths, ("pair_id", "method", "reason"), run)
+    n_kept, rejected = _sum_counts(counts, options.methods[0])
     if not n_kept:
         raise explain_no_depths(rejected, usual_depth, plan.limits, is_adjusted=plan.cross_checked)
     usual_m = _find_usual_range(plan)
-    far = find_far_depths(folders.depths, plan.flight.cameras, usual_m) if plan.search else FarDepths()
-    facts = _measure_coverage(inputs, folders.depths, options.methods[0], far) | _measure_range(far, usual_m)
+    far = find_far_depths(folders.depths, plan.flight.cameras, usual_m, run) if plan.search else FarDepths()
+    facts = _measure_coverage(inputs, folders.depths, options.methods[0], far, counts, run) | _measure_range(
+        far, usual_m
+    )
     return EstimatedDepths(
         n_kept=n_kept,
         rejected=rejected,
-        n_further=count_rows(folders.further_depths, ("kept",))[True,],
+        n_further=count_rows(folders.further_depths, ("kept",), run)[True,],
         missing_photos=sorted(set(adjusted) - set(readable)),
         facts=facts | DepthFacts(scale_sigma=round(common_scale.sigma, 6)),
     )
@@ -189,13 +194,13 @@ def _estimate_shard(
     return depths
 
 
-def _count_depths(depths: Path, method: str) -> tuple[int, dict[str, int]]:
-    """The kept ones, and the others by their reason."""
-    counts = count_rows(depths, ("method", "reason", "kept"))
-    n_kept = sum(count for (name, _, is_kept), count in counts.items() if name == method and is_kept)
-    return n_kept, {
-        reason: count for (name, reason, is_kept), count in counts.items() if name == method and not is_kept
-    }
+def _sum_counts(counts: Counter[tuple[Any, ...]], method: str) -> tuple[int, dict[str, int]]:
+    """The kept depths, and the others by their reason; from their numbers by pair, method and reason."""
+    by_reason: Counter[str] = Counter()
+    for (_, name, reason), count in counts.items():
+        if name == method:
+            by_reason[reason] += count
+    return by_reason.pop("", 0), dict(by_reason)
 
 
 def _find_usual_range(plan: DepthInputs) -> float:
@@ -210,15 +215,16 @@ def _measure_range(far: FarDepths, usual_m: float) -> DepthFacts:
     return DepthFacts(range_m=two_digits(_ROUNDING_ROOM * far.farthest_m), near_m=usual_m)
 
 
-def _measure_coverage(inputs: OrientedMatches, depths: Path, method: str, far: FarDepths) -> DepthFacts:
+def _measure_coverage(
+    inputs: OrientedMatches, depths: Path, method: str, far: FarDepths, counts: Counter[tuple[Any, ...]], run: Map
+) -> DepthFacts:
     """How much of the flight became a map, how its photos lie, and the image size that residuals refer to."""
     flight = inputs.flight
-    counts = count_rows(depths, ("pair_id", "method", "reason"))
     kept = {(pair.ref, pair.src): counts[name, method, ""] for name, pair in flight.pairs.items()}
     far_by_pair = {(pair.ref, pair.src): far.counts[name, method] for name, pair in flight.pairs.items()}
     joints = inputs.refined.joints
     parts = measure_parts(kept, joints)
-    distances_m = measure_distances(depths, method)
+    distances_m = measure_distances(depths, method, run)
     cameras = [flight.cameras[pair.src] for pair in flight.pairs.values()]
     long_side_px = int(np.median([max(camera.width, camera.height) for camera in cameras]))
     unmapped = DepthFacts()

@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pipeline.engine.facts import Distances, MeasuredScene, PairFacts, require
+from pipeline.engine.work import Map
 from pipeline.flight import Flight, capture_order, numpy_column, select
 from pipeline.geometry.arrays import Floats
 from pipeline.orientation.scene_extent import (
@@ -80,13 +81,13 @@ class ChosenPairs:
     facts: PairFacts
 
 
-def choose_pairs(inputs: PairInputs, options: PairOptions) -> ChosenPairs:
+def choose_pairs(inputs: PairInputs, options: PairOptions, run: Map = map) -> ChosenPairs:
     """View selection by baseline, viewing angle, overlap and epipole."""
     usable = order_usable_frames(inputs.frames)
     above_ground_m = None if options.above_ground_m == "auto" else float(options.above_ground_m)
     scene = find_scene(usable, inputs.flight, inputs.scene, above_ground_m)
     distances = _scale_distances(inputs.flight, scene)
-    views = pairing_frames(inputs.flight, scene)
+    views = pairing_frames(inputs.flight, scene, run)
     scales = _scale_frames(inputs.flight, scene, options)
     range_factors = _scale_ranges(inputs.flight, distances, scales)
     rules = _set_limits(inputs.flight, views, scene, distances, options)

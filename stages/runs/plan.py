@@ -301,7 +301,8 @@ class RunPlan:
     def _run_stage(self, stage: Stage, folder: RunFolder, reporter: ProgressReporter) -> None:
         name = stage.name
         with reporter.follow(name, partial(self.forecast.remaining_s, name, self._list_later_steps(name))):
-            record = run_stage(stage, folder, self.configuration, self.executor, reporter, self.check_later_stages)
+            shared = self.configuration, self.executor, reporter, self.check_later_stages
+            record = run_stage(stage, folder, *shared, starts_workers=not self.records)
         self.forecast.finish(name, record["seconds"])
         summary = summarize_stage(name, record, is_brief=reporter.is_brief)
         reporter.print_message(f"{name:<12}{summary} ({record['seconds']:.1f} s)")

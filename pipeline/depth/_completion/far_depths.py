@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -16,6 +17,7 @@ from pipeline.depth._completion.search import SearchPlan
 from pipeline.depth.checks import mask_depths
 from pipeline.depth.estimation import FAR_UNCONFIRMED, MethodDepths
 from pipeline.engine.tables import parquet_files, read_columns, row_runs
+from pipeline.engine.work import Map
 from pipeline.flight import numpy_columns
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import Camera, find_widest_rays
@@ -73,24 +75,29 @@ class FarDepths:
     counts: Counter[tuple[str, str]] = field(default_factory=Counter)  # By pair_id and method
 
 
-def find_far_depths(depths: Path, cameras: Mapping[str, Camera], near_m: float) -> FarDepths:
+def find_far_depths(depths: Path, cameras: Mapping[str, Camera], near_m: float, run: Map = map) -> FarDepths:
     """Reads one file at a time."""
+    surely_near_m = min(_find_surely_near_depth(camera, near_m) for camera in cameras.values())
     farthest_m = 0.0
     counts: Counter[tuple[str, str]] = Counter()
-    columns = ["frame_id", "pair_id", "method", "u", "v", "depth_m"]
-    surely_near_m = min(_find_surely_near_depth(camera, near_m) for camera in cameras.values())
-    for file in parquet_files(depths):
-        table = read_columns(file, ["depth_m", "kept"])
-        may_be_far = pc.and_(table.column("kept"), pc.greater(table.column("depth_m"), surely_near_m))
-        if not pc.any(may_be_far).as_py():
-            continue
-        kept = pq.ParquetFile(file).read(columns, use_threads=False).filter(may_be_far)
-        values = numpy_columns(kept, ("u", "v", "depth_m"))
-        range_m = np.zeros(len(values))
-        for frame, rows in row_runs(kept, "frame_id"):
-            range_m[rows] = values[rows, 2] * np.linalg.norm(cameras[frame].rays(values[rows, :2]), axis=1)
-        is_far = range_m > near_m
-        farthest_m = float(range_m[is_far].max(initial=farthest_m))
-        far = kept.filter(is_far)
-        counts.update(zip(far["pair_id"].to_pylist(), far["method"].to_pylist(), strict=True))
+    for of_file in run(partial(_find_in_file, cameras, near_m, surely_near_m), parquet_files(depths)):
+        farthest_m = max(farthest_m, of_file.farthest_m)
+        counts.update(of_file.counts)
     return FarDepths(farthest_m, counts)
+
+
+def _find_in_file(cameras: Mapping[str, Camera], near_m: float, surely_near_m: float, file: Path) -> FarDepths:
+    table = read_columns(file, ["depth_m", "kept"])
+    may_be_far = pc.and_(table.column("kept"), pc.greater(table.column("depth_m"), surely_near_m))
+    if not pc.any(may_be_far).as_py():
+        return FarDepths()
+    columns = ["frame_id", "pair_id", "method", "u", "v", "depth_m"]
+    kept = pq.ParquetFile(file).read(columns, use_threads=False).filter(may_be_far)
+    values = numpy_columns(kept, ("u", "v", "depth_m"))
+    range_m = np.zeros(len(values))
+    for frame, rows in row_runs(kept, "frame_id"):
+        range_m[rows] = values[rows, 2] * np.linalg.norm(cameras[frame].rays(values[rows, :2]), axis=1)
+    is_far = range_m > near_m
+    far = kept.filter(is_far)
+    counts = Counter(zip(far["pair_id"].to_pylist(), far["method"].to_pylist(), strict=True))
+    return FarDepths(float(range_m[is_far].max(initial=0.0)), counts)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 import numpy as np
+from scipy.sparse import csr_array
 from scipy.spatial import cKDTree
 
 from pipeline.depth._completion.options import CompletionOptions
@@ -46,12 +47,15 @@ def list_candidates(
     axes = np.array([flight.refined_poses[name].rotation[:, 2] for name in names])
     place = np.array([places[name] for name in names])
     candidates = {}
+    one, other = np.divmod(errors.pair_keys, len(errors.index))
+    is_stored = csr_array((np.ones(len(one), np.bool_), (one, other)), shape=(len(errors.index),) * 2)
+    is_known = csr_array((is_stored + is_stored.T)[frames][:, frames]).sorted_indices()
     for ref, name in enumerate(names):
-        _, is_known = errors.covariance_blocks(frames[[ref]], frames)
-        alignment = axes @ axes[ref]
-        rows = np.flatnonzero(is_known & (place != place[ref]) & (alignment > 0.0))
+        rows = is_known.indices[is_known.indptr[ref] : is_known.indptr[ref + 1]]
+        alignment = axes[rows] @ axes[ref]
+        is_useful = (place[rows] != place[ref]) & (alignment > 0.0)
         # Of a turn on the spot, the photo that looks the same way.
-        rows = rows[np.argsort(-alignment[rows], kind="stable")]
+        rows = rows[is_useful][np.argsort(-alignment[is_useful], kind="stable")]
         rows = rows[np.unique(place[rows], return_index=True)[1]]
         distance_m = np.linalg.norm(centres[rows] - centres[ref], axis=1)
         nearest = rows[np.argsort(distance_m, kind="stable")[: options.candidates]]

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import numpy as np
 
+from pipeline.engine._threads import ONE_THREAD, Threads
 from pipeline.engine.work import Map
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.poses import CameraPose
@@ -101,6 +102,7 @@ class Network:
     step_factors: Floats | float = 1.0  # Sigmas of the steps between take-offs over those in `shared`
     fixed_boresight: frozenset[str] = frozenset()  # The angles that stay as given
     sources: Sequence[str] = ()  # (n,) where each logged pose comes from; each source is tested apart
+    threads: Threads = ONE_THREAD
 
     @property
     def n_frames(self) -> int:

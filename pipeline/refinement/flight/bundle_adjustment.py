@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from pipeline.engine._threads import ONE_THREAD, Threads
 from pipeline.engine.causes import naming_causes
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.facts import ObservationGroup, ReferenceFit, require
@@ -91,13 +92,16 @@ class _Design:
 
 
 def adjust_flight(
-    inputs: AdjustmentInputs, options: AdjustmentOptions = DEFAULT_OPTIONS, run: Map = map
+    inputs: AdjustmentInputs,
+    options: AdjustmentOptions = DEFAULT_OPTIONS,
+    run: Map = map,
+    threads: Threads = ONE_THREAD,
 ) -> RefinedFlight:
     """Self-calibrating bundle adjustment: build, solve, tie, and estimate the errors."""
     inputs = replace(inputs, tracks=[shard for shard in inputs.tracks if shard.frames])
     if not (inputs.tracks or inputs.control or inputs.reference):
         return logged_flight(inputs.log, inputs.near)
-    design = _build(inputs, options, run)
+    design = _build(inputs, options, run, threads)
     with _explain_singular_equations():
         solution = solve_with_variance_components(design.problem, design.steps)
         if shows_scale_drift(solution.problem, solution.state, require(solution.of_matches)):
@@ -109,14 +113,14 @@ def adjust_flight(
         return replace(_estimate_errors(inputs, design, solution), reference=fit)
 
 
-def _build(inputs: AdjustmentInputs, options: AdjustmentOptions, run: Map) -> _Design:
+def _build(inputs: AdjustmentInputs, options: AdjustmentOptions, run: Map, threads: Threads) -> _Design:
     log = inputs.log
     further = list(inputs.further)
     if options.level_images and not inputs.control and (vertical := VerticalObservation.of(log)):
         further.append(vertical)
     sources = [inputs.sources[name] for name in log.priors] if inputs.sources else []
     problem = BundleProblem.from_flight(log, inputs.tracks, inputs.control, run, options, inputs.lengths)
-    problem = replace(problem, further=further, sources=sources)
+    problem = replace(problem, further=further, sources=sources, threads=threads)
     if steps := TakeoffSteps.of(problem, log):
         problem = steps.add_unknowns(problem)
     if inputs.control:

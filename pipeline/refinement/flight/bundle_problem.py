@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -26,9 +27,9 @@ from pipeline.refinement.flight.observations import Iterate, Observations
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.systematic_errors import DRIFTS, model_systematic_errors
 from pipeline.refinement.flight.timing_jitter import measure_steps, split_stated_jitter
-from pipeline.refinement.flight.track_elimination import TrackEliminator, TrackState
+from pipeline.refinement.flight.track_elimination import ReducedTracks, TrackEliminator, TrackState
 from pipeline.refinement.nested_dissection import elimination_order
-from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
+from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem, SumCosts, SummedCosts
 
 _MOST_STEPS = 40
 # The robust scale falls by this factor at each step. Any faster, a logged position that jumps stays where it is.
@@ -293,14 +294,20 @@ class BundleProblem(Network):
         self, state: AdjustmentState, eliminator: TrackEliminator, before: AdjustmentState | None = None
     ) -> LinearSystem:
         """The cost of the matches alone; also improves the depths, and at last measures each pair's residual."""
-        system = LinearSystem(self._units(), self.order)
+        system = LinearSystem(self._units(), self.order, self.threads)
         tracks, by_pair = [], dict[tuple[int, int], float]()
         state.costs = np.zeros(len(eliminator.cost_scales))
-        for i, found in enumerate(self.run(eliminator.reduce, zip(self.tracks, state.tracks, strict=True))):
-            tracks.append(found.state)
-            by_pair |= found.pair_residuals
-            state.costs += found.costs
-            system.add_quadratics([*map(self._keys, self.tracks[i].frames)], found.systems)
+        keys = [[*map(self._keys, shard.frames)] for shard in self.tracks]
+        jobs = zip(self.tracks, state.tracks, keys, strict=True)
+
+        def take_sums() -> Iterator[SummedCosts]:
+            for found, summed in self.run(partial(_reduce_and_sum, eliminator, system.sum_costs), jobs):
+                tracks.append(found.state)
+                by_pair.update(found.pair_residuals)
+                state.costs += found.costs
+                yield summed
+
+        system.add_sums(take_sums())
         _delete_files(state.tracks, before.tracks if before else ())
         state.tracks = tracks
         if eliminator.last:
@@ -309,7 +316,7 @@ class BundleProblem(Network):
 
     def _system(self, state: AdjustmentState, of_matches: LinearSystem, scale: float) -> LinearSystem:
         """The normal equations of all groups."""
-        system = LinearSystem(self._units(), self.order)
+        system = LinearSystem(self._units(), self.order, self.threads)
         at = Iterate(self, state, self.log_weights(state), scale, of_matches=of_matches)
         for group in self.groups:
             group.add_to(system, at)
@@ -372,6 +379,15 @@ class BundleProblem(Network):
         )
         size = np.linalg.norm(np.einsum("nij,nj->ni", self._whitening(), steps(0, n)), axis=1).max() / share
         return moved, max(float(size), float(farthest)), gain
+
+
+def _reduce_and_sum(
+    eliminator: TrackEliminator, sum_costs: SumCosts, job: tuple[TrackShard, TrackState | Path, Sequence[Sequence[int]]]
+) -> tuple[ReducedTracks, SummedCosts]:
+    """The normal equations of a shard, whose ref frames have these keys of unknowns."""
+    shard, state, keys = job
+    found = eliminator.reduce((shard, state))
+    return replace(found, systems=()), sum_costs(keys, found.systems)
 
 
 def _find_measured(log: Flight) -> Bools:

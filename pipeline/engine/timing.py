@@ -9,7 +9,7 @@ import heapq
 import pickle
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -66,6 +66,25 @@ class _Sending:
         return sum(self.samples_s) / max(len(self.samples_s), 1)
 
 
+class _ReusedWork:
+    """What the present shard of this process takes over from earlier ones. Another worker would have to repeat it."""
+
+    def __init__(self) -> None:
+        self._seconds: dict[int, float] = {}
+
+    def note(self, key: Hashable, seconds: float) -> None:
+        """Only the first use of a value in a shard counts."""
+        self._seconds.setdefault(hash(key), seconds)
+
+    def end_shard(self) -> float:
+        """Returns the seconds that the shard has saved."""
+        noted, self._seconds = self._seconds, {}
+        return sum(noted.values())
+
+
+REUSED = _ReusedWork()
+
+
 class ShardClock:
     """Collects the times of all maps and threads of a stage."""
 
@@ -87,16 +106,18 @@ class ShardClock:
         To make a shard and to use its result counts as serial. The next map starts after the last shard.
         """
         shards_s = []
+        reused_s = []
         jobs, inputs, results = _Sending(), _Sending(), _Sending()
         try:
             for result, seconds in self._add_waits(run(self._add_waits(shards, -1.0, inputs)), 1.0, results):
                 shards_s.append(seconds)
+                reused_s.append(REUSED.end_shard())
                 yield result
         finally:
             began = time.perf_counter()
             jobs.add(job)
             self._waited_s += time.perf_counter() - began
-            self._add_shards(shards_s, inputs.mean_s + results.mean_s, jobs.mean_s)
+            self._add_shards(shards_s, reused_s, inputs.mean_s + results.mean_s, jobs.mean_s)
 
     def add_threads(
         self, *, waited_s: float, locked_s: float, unlocked_s: float, critical_path_s: float, n_to_hand_over: int
@@ -109,7 +130,7 @@ class ShardClock:
         for cores in _CORES[1:]:
             self._shared_s[cores] += handover_s + critical_path_s + (unlocked_s - critical_path_s) / cores
 
-    def _add_shards(self, shards_s: Sequence[float], sending_s: float, job_s: float) -> None:
+    def _add_shards(self, shards_s: Sequence[float], reused_s: Sequence[float], sending_s: float, job_s: float) -> None:
         self._longest_s = max([self._longest_s, *shards_s])
         self._shared_s[1] += sum(shards_s)
         if not shards_s:
@@ -117,10 +138,14 @@ class ShardClock:
         in_main_s = _SHARD_S + sending_s
         self._handover_s += job_s + len(shards_s) * in_main_s
         # The main process sends while the workers work, on the same cores. With many, they wait for it.
-        with_sending_s = [seconds + sending_s + in_main_s for seconds in shards_s]
-        least_s = len(shards_s) * in_main_s + with_sending_s[-1]
         for cores in _CORES[1:]:
-            self._shared_s[cores] += 2.0 * job_s + max(schedule_seconds(with_sending_s, cores), least_s)
+            repeated_share = 1.0 - 1.0 / cores
+            whole_s = [
+                own_s + repeated_share * saved_s + sending_s + in_main_s
+                for own_s, saved_s in zip(shards_s, reused_s, strict=True)
+            ]
+            least_s = len(shards_s) * in_main_s + whole_s[-1]
+            self._shared_s[cores] += 2.0 * job_s + max(schedule_seconds(whole_s, cores), least_s)
 
     def _add_waits(self, items: Iterable[Item], sign: float, sending: _Sending) -> Iterator[Item]:
         began = time.perf_counter()

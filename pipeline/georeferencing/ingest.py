@@ -23,7 +23,7 @@ from pipeline.readers.photos.mrk import read_marks
 from pipeline.readers.photos.photo_records import PhotoRecord, read_photo, unify_cameras
 from pipeline.readers.remote_copies import copy_remote_files
 
-_SHARD = 4
+_SHARD = 2
 # Correlation of the same picture, saved twice; half a metre further it is lower.
 _ALIKE = 0.99
 

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Any, Generic, TypeVar
+
+from pipeline.engine.timing import REUSED
 
 _Photo = TypeVar("_Photo")
 
@@ -15,6 +18,7 @@ class RecentPhotos(Generic[_Photo]):
 
     def __init__(self, most: int) -> None:
         self._most = most
+        self._preparing_s = 0.0  # Of the latest new photo
         self._photos: OrderedDict[Hashable, _Photo] = OrderedDict()
         # The threads of a cluster's worker share their job.
         self._lock = threading.Lock()
@@ -25,7 +29,14 @@ class RecentPhotos(Generic[_Photo]):
     def get(self, key: Hashable, prepare: Callable[[], _Photo]) -> _Photo:
         """The kept photo, or else a new one."""
         photo = self._photos.get(key)
-        return self.put(key, prepare() if photo is None else photo)
+        if photo is None:
+            began = time.thread_time()
+            photo = prepare()
+            self._preparing_s = time.thread_time() - began
+            REUSED.note(key, 0.0)
+        else:
+            REUSED.note(key, self._preparing_s)
+        return self.put(key, photo)
 
     def put(self, key: Hashable, photo: _Photo) -> _Photo:
         """Keeps a photo as the latest, and returns it."""

@@ -30,7 +30,7 @@ TRACK, SIFT = "track", "sift"
 # Items per shard. Dense matchers take seconds per pair, and a shard should not take minutes.
 FEATURE_SHARD, PAIR_SHARD, DENSE_SHARD = 8, 20, 4
 # Each process prepares the photos of its shards, so these grow with the flight, once many cores have enough of them.
-TRACKER_SHARD, _ENOUGH_SHARDS = (12, 80), 64
+TRACKER_SHARD, _ENOUGH_SHARDS = (6, 80), 64
 # Prepared photos that a worker keeps for the next pairs.
 TRACKED_PHOTOS = 24
 

@@ -35,7 +35,8 @@ from pipeline.orientation.links import (
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.similar_photos import rank_similar
 
-_PHOTO_SHARD, _PAIR_SHARD = 2, 16
+# A step has about so many shards, or more if they would exceed so many photos or pairs. Many steps are small.
+_ENOUGH_SHARDS, _LARGEST_SHARD = 64, 8
 # Each photo is tried with its `_NEAREST` neighbours, and with the nearest in each of `_SECTORS` directions.
 _NEAREST, _SECTORS = 4, 6
 # The search for neighbours ends at this many photos.
@@ -56,6 +57,10 @@ WEAK_MATCHES = 50
 _FEWEST_SEEDS = 4
 # Below this spread, two photos do not show the direction of their baseline.
 LEAST_SPREAD = 0.02
+
+
+def _size_shards(n_items: int) -> int:
+    return int(np.clip(n_items // _ENOUGH_SHARDS, 2, _LARGEST_SHARD))
 
 
 def link_ends(links: Iterable[Link]) -> Ints:
@@ -187,7 +192,11 @@ class ViewGraph:
         """Matches pairs near their predictions; returns their links, which replace earlier ones."""
         self._guided.update((pair.ref.index, pair.src.index) for pair in pairs)
         work = partial(link_guided, self.context.cache, self.options)
-        links = [link for some in self.context.map(work, pairs, shard=_PAIR_SHARD, label="overlaps") for link in some]
+        links = [
+            link
+            for some in self.context.map(work, pairs, shard=_size_shards(len(pairs)), label="overlaps")
+            for link in some
+        ]
         self.links |= {link.pair: link for link in links}
         return links
 
@@ -202,7 +211,7 @@ class ViewGraph:
         """Fits the poses of some links again, with the present lenses."""
         jobs = [(self.photos[link.ref], self.photos[link.src], link) for link in links]
         work = partial(refit_links, options=self.options)
-        for some in self.context.map(work, jobs, shard=_PAIR_SHARD, label="overlaps"):
+        for some in self.context.map(work, jobs, shard=_size_shards(len(jobs)), label="overlaps"):
             self.links |= {link.pair: link for link in some}
 
     def count_large_pairs(self) -> int:
@@ -315,7 +324,7 @@ class ViewGraph:
         new = [self.photos[k] for k in indices if (extractor, k) not in self._extracted]
         self._extracted.update((extractor, photo.index) for photo in new)
         work = partial(cache_features, self.context.cache, extractor)
-        for problems in self.context.map(work, new, shard=_PHOTO_SHARD, label="features"):
+        for problems in self.context.map(work, new, shard=_size_shards(len(new)), label="features"):
             self.undecoded |= problems
 
     def _try(self, extractor: LinkFeatures, pairs: Iterable[tuple[int, int]], *, again: bool = False) -> None:
@@ -330,7 +339,7 @@ class ViewGraph:
                 self._large_pairs.setdefault(photo, set()).add(pair)
         work = partial(link_photos, self.context.cache, extractor, rectify=is_large, kept=kept, options=self.options)
         jobs = [(self.photos[ref], self.photos[src]) for ref, src in new]
-        shards = self.context.map(work, jobs, shard=1 if is_large else _PAIR_SHARD, label="overlaps")
+        shards = self.context.map(work, jobs, shard=1 if is_large else _size_shards(len(jobs)), label="overlaps")
         found = {link.pair: link for links in shards for link in links}
         merged = [merge_matches(link, self.links[pair]) for pair, link in found.items() if pair in self.links]
         self.links |= found

@@ -34,7 +34,7 @@ from pipeline.readers.lidar.tiles import (
 
 # Number of returns in a piece, and decoded at once. Multiples of 50,000, the usual size of LAZ chunks, because parts of
 # a chunk would be decoded twice.
-PIECE_RETURNS, CHUNK_RETURNS = 3_000_000, 500_000
+PIECE_RETURNS, CHUNK_RETURNS = 1_000_000, 500_000
 # From point format 6 on, the other fields are not decompressed.
 _FIELDS = (
     laspy.DecompressionSelection.XY_RETURNS_CHANNEL

@@ -13,7 +13,6 @@ from itertools import compress
 import numpy as np
 
 from pipeline.flight import Flight
-from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.poses import PoseCovariances
@@ -200,12 +199,11 @@ def shows_scale_drift(problem: BundleProblem, state: AdjustmentState, of_matches
     step = replace(problem, own_sigma=problem.own_sigma * slack).linear_step(state, of_matches)
     held_m = state.placed.centre
     free_m = held_m + np.stack([step[frame][3:] for frame in range(problem.n_frames)])
-    drift, significance = _fit_scale_drift(held_m, free_m)
-    return drift > problem.options.least_scale_drift and significance > BLUNDER_SIGMAS
+    return _measure_scale_drift(held_m, free_m) > problem.options.scale_drift_sigmas
 
 
-def _fit_scale_drift(before_m: Floats, after_m: Floats) -> tuple[float, float]:
-    """The change of scale across successive centres (n, 3), as a share and in sigmas.
+def _measure_scale_drift(before_m: Floats, after_m: Floats) -> float:
+    """The change of scale across successive centres (n, 3), in sigmas; 0 if they are too few to show one.
 
     The stretch of each baseline is fitted by a plane over the map. Single photos that move do not fit it.
     """
@@ -216,12 +214,11 @@ def _fit_scale_drift(before_m: Floats, after_m: Floats) -> tuple[float, float]:
     design = lengths_m[:, None] * plane
     redundancy = len(design) - design.shape[1]
     if redundancy <= design.shape[1]:
-        return 0.0, 0.0
-    terms = np.linalg.lstsq(design, stretches_m, rcond=None)[0]
-    fitted_m = design @ terms
+        return 0.0
+    fitted_m = design @ np.linalg.lstsq(design, stretches_m, rcond=None)[0]
     uniform_m = lengths_m * (lengths_m @ stretches_m) / (lengths_m @ lengths_m)
     sigma_m = np.linalg.norm(stretches_m - fitted_m) / np.sqrt(redundancy)
-    return float(np.ptp(plane @ terms)), float(np.linalg.norm(fitted_m - uniform_m) / max(sigma_m, TINY))
+    return float(np.linalg.norm(fitted_m - uniform_m) / max(sigma_m, TINY))
 
 
 def tilt_modes(problem: BundleProblem, state: AdjustmentState, turns_rad: Floats) -> ErrorModes:

@@ -46,6 +46,7 @@ from pipeline.evaluation.reference import (
 )
 from pipeline.evaluation.reference_error import ReferenceAccuracy
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
+from pipeline.images._recent_photos import RecentPhotos
 from pipeline.images.image_files import ImageFile
 from pipeline.refinement.control.reference_surface import is_held_out
 from schemas import SCORES
@@ -287,6 +288,10 @@ def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
 
     The scores of the `registered` map come last.
     """
+    return _score_near(job, views, job.reference.near_frames(views))
+
+
+def _score_near(job: ScoringJob, views: Sequence[FrameView], near: NearbyReturns | DepthImages) -> list[Scores]:
     if job.mounting_covariance is not None:
         views = [replace(view, covariance=job.mounting_covariance) for view in views]
     without_height = None
@@ -294,7 +299,6 @@ def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
         of_height = np.array([[job.height_sigma_m**2]])
         views = [_replace_position_error(view, of_height) for view in views]
         without_height = _remove_shift(job, of_height, job.middle_m)
-    near = job.reference.near_frames(views)
     points = job.cloud.near_frames(views) if job.cloud else None
     shard = _FrameShard(job, job.samples.for_frames(views), points, _depth_maps(job, views))
     delivered = shard.score(near, views, without_height, job.registered)
@@ -485,6 +489,10 @@ def _table(scored: ScoredPixels) -> pa.Table:
     )
 
 
+# The frames of a group share the index of an aerial survey. With fewer groups than this, several workers build each.
+_ENOUGH_SHARDS = 8
+
+
 def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder: Path, shard: int) -> list[Scores]:
     """Scores the frames of a run, up to `shard` at once, and writes `pixels.parquet`.
 
@@ -498,8 +506,12 @@ def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder
     groups = [views[first : first + shard] for first in range(0, len(views), shard)]
     if isinstance(job.reference, LidarReference) and job.reference.area:
         groups = job.reference.split_frames(views, shard)
+    is_aerial = isinstance(job.reference, LidarReference) and job.reference.from_above
+    n_shards = -(-_ENOUGH_SHARDS // max(len(groups), 1)) if is_aerial else 1
+    shards = [(group, rows) for group in groups for rows in _split_group(len(group), n_shards)]
+    score = partial(_score_shard, job, RecentPhotos(1))
     with pq.ParquetWriter(folder / "pixels.parquet", SCORES.arrow_schema(), compression="zstd") as writer:
-        for parts in context.map(partial(_score_groups, job), groups, shard=1, label="groups of frames", here=here):
+        for parts in context.map(score, shards, shard=1, label="groups of frames", here=here):
             SCORES.check(parts[0].pixels)
             writer.write_table(parts[0].pixels)
             for whole, part in zip(found, parts, strict=True):
@@ -513,8 +525,17 @@ def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder
     return found
 
 
-def _score_groups(job: ScoringJob, groups: Sequence[Sequence[FrameView]]) -> list[Scores]:
-    return score_frames(job, [view for group in groups for view in group])
+def _split_group(n_frames: int, n_shards: int) -> list[slice]:
+    size = -(-n_frames // n_shards)
+    return [slice(first, first + size) for first in range(0, n_frames, size)]
+
+
+def _score_shard(
+    job: ScoringJob, recent: RecentPhotos[Any], shard: Sequence[tuple[Sequence[FrameView], slice]]
+) -> list[Scores]:
+    ((group, rows),) = shard
+    near = recent.get(group[0].frame_id, partial(job.reference.near_frames, group))
+    return _score_near(job, group[rows], near)
 
 
 def run_metrics(job: ScoringJob, found: Scores) -> dict[str, Any]:

@@ -30,6 +30,9 @@ class RecentPhotos(Generic[_Photo]):
         """The kept photo, or else a new one."""
         photo = self._photos.get(key)
         if photo is None:
+            if self._most == 1:
+                # It is too large to have two at once.
+                self._photos.clear()
             began = time.thread_time()
             photo = prepare()
             self._preparing_s = time.thread_time() - began

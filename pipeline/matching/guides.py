@@ -85,11 +85,15 @@ def _join_parts(start: Flight, overlaps: Iterable[tuple[str, str]]) -> DisjointS
 
 
 def _needed_pairs(start: Flight, overlaps: Mapping[tuple[str, str], int]) -> set[str]:
-    """The strongest overlaps that hold the flight together; all pairs of a flight without first poses."""
+    """The strongest overlaps that hold the flight together; all pairs of a flight without first poses.
+
+    Between two photos that the orientation has left over, its features have already failed.
+    """
     if not start.first_poses:
         return set(start.pairs)
     parts = DisjointSet(start.logged_poses)
-    pairs = sorted(start.pairs.values(), key=lambda pair: -overlaps.get((pair.ref, pair.src), 0))
+    oriented = (pair for pair in start.pairs.values() if start.first_poses.keys() & {pair.ref, pair.src})
+    pairs = sorted(oriented, key=lambda pair: -overlaps.get((pair.ref, pair.src), 0))
     return {pair.pair_id for pair in pairs if parts.merge(pair.ref, pair.src)}
 
 

@@ -35,7 +35,6 @@ __all__ = ["DeliveredMap", "DenseResults", "MapScore", "ScoreInputs", "ScoreOpti
 
 # Frames in one shard share the index of an aerial survey. Slow frames get small shards, so that progress is shown.
 _AERIAL_PER_SHARD = 64
-_FEWEST_AERIAL = 10
 _FEWEST_PER_SHARD = 4
 _MOST_PER_SHARD = 20
 _SHARDS = 8
@@ -161,7 +160,7 @@ def _size_shards(inputs: ScoreInputs, options: ScoreOptions) -> int:
     if inputs.job.baselines.names or options.correspondence == "dense":
         return _SLOW_PER_SHARD
     if inputs.tiles and inputs.tiles.from_above:
-        return min(max(len(inputs.views) // _SHARDS, _FEWEST_AERIAL), _AERIAL_PER_SHARD)
+        return _AERIAL_PER_SHARD
     return min(max(len(inputs.views) // _SHARDS, _FEWEST_PER_SHARD), _MOST_PER_SHARD)
 
 

@@ -84,6 +84,45 @@ def test_workers_that_cannot_do_the_work(scheduler: tuple[str, object], tmp_path
         DaskExecutor(scheduler[0], tmp_path / "run")
 
 
+def name_worker(_: int) -> int:
+    time.sleep(0.3)
+    return os.getpid()
+
+
+def test_workers_that_join_during_a_step_get_shards(scheduler: tuple[str, object], tmp_path: Path) -> None:
+    worker = ("dask_worker", scheduler[0], "--no-nanny", "--nthreads")
+    taken = []
+
+    def list_items() -> Iterator[int]:
+        for item in range(100):
+            taken.append(item)
+            yield item
+
+    with started(*worker, "1", cwd=tmp_path), DaskExecutor(scheduler[0], tmp_path) as executor:
+        results = executor.map(name_worker, list_items())
+        first = next(results)
+        assert len(taken) < 8
+        with started(*worker, "7", cwd=tmp_path), distributed.Client(scheduler[0]) as client:
+            client.wait_for_workers(2, timeout=120)
+            next(results)
+            assert len(taken) >= 16
+            assert sum(process != first for process in results) > 50
+
+
+def test_a_paused_worker_is_named_with_its_memory(
+    scheduler: tuple[str, object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("EPITRANSFER_WAIT_S", "1")
+    with (
+        started("dask_worker", scheduler[0], "--no-nanny", "--memory-limit", "20MiB", cwd=tmp_path),
+        distributed.Client(scheduler[0]) as client,
+    ):
+        while [one["status"] for one in client.scheduler_info()["workers"].values()] != ["paused"]:
+            time.sleep(0.1)
+        with pytest.raises(ResourceError, match=r"(?s)E-EXEC-09.*tcp://127.*--memory-limit"):
+            DaskExecutor(scheduler[0], tmp_path)
+
+
 def test_losing_workers_and_the_scheduler(
     scheduler: tuple[str, subprocess.Popen[str]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -2,13 +2,15 @@
 
 import io
 import json
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
-from pipeline.engine import progress, timing
+from pipeline.engine import _threads, progress, timing
 from pipeline.engine.estimates import RunForecast, Workload, list_export_steps
 from pipeline.engine.work import Work
+from pipeline.images import _recent_photos
 from stages.runs.registry import STAGES
 
 
@@ -16,10 +18,50 @@ def test_every_stage_has_an_estimate() -> None:
     assert all(Workload(100).seconds(name) > 0.0 for name in STAGES)
 
 
-def test_only_shards_are_shared_among_cores(monkeypatch):
-    passed = []
-    monkeypatch.setattr(timing, "time", SimpleNamespace(perf_counter=lambda: sum(passed)))
+@pytest.fixture
+def passed(monkeypatch):
+    """The seconds so far. To hand work over costs nothing, unless a test says so."""
+    seconds = []
+    clock = SimpleNamespace(**dict.fromkeys(("perf_counter", "process_time", "thread_time"), lambda: sum(seconds)))
+    for module in (timing, _threads, _recent_photos):
+        monkeypatch.setattr(module, "time", clock)
+    for name in ("_SHARD_S", "_BYTE_S", "_STEP_S", "_IMPORT_S"):
+        monkeypatch.setattr(timing, name, 0.0)
+    return seconds
 
+
+def predict(work, passed, *cores):
+    return [work.clock.to_json(sum(passed))["seconds_by_cores"][str(count)] for count in cores]
+
+
+def test_many_workers_wait_for_their_start_and_for_what_is_sent(passed, monkeypatch):
+    monkeypatch.setattr(timing, "_SHARD_S", 0.5)
+    monkeypatch.setattr(timing, "_WORKER_S", 0.25)
+    work = Work()
+    work.clock.starts_workers = True
+    list(work.map_each(passed.append, [1.0] * 64))
+    # Two cores share the shards and their sending. With 64, the last shard leaves after 32 s.
+    assert predict(work, passed, 1, 2, 64) == [64.0, 0.5 + 48.0, 16.0 + 32.0 + 1.5]
+    assert work.clock.to_json(sum(passed))["serial_seconds"] == 32.0
+
+
+def test_a_photo_that_one_process_keeps_is_prepared_again_by_others(passed):
+    recent = _recent_photos.RecentPhotos(2)
+    work = Work()
+    list(work.map_each(lambda _: recent.get("photo", lambda: passed.append(8.0) or 1), range(4)))
+    assert predict(work, passed, 1, 2) == [8.0, 8.0 + 4.0]
+
+
+def test_threads_share_only_the_time_without_the_lock(passed):
+    unlocked = partial(_threads.call_unlocked, passed.append, 4.0)
+    steps = [_threads.Step([unlocked, partial(passed.append, 1.0)]) for _ in range(4)]
+    work = Work()
+    work.threads.run([*steps, _threads.Step([unlocked], range(4))])
+    # The longest chain has 8 s without the lock, and the other steps have 12 s.
+    assert predict(work, passed, 1, 4) == [24.0, 4.0 + 8.0 + 12.0 / 4]
+
+
+def test_only_shards_are_shared_among_cores(passed):
     def make_items():
         for seconds in (3.0, 1.0, 1.0, 5.0):
             passed.append(0.25)

@@ -45,7 +45,9 @@ def states(run):
 @contextmanager
 def stages_that_run():
     names, real = [], plan.run_stage
-    with mock.patch.object(plan, "run_stage", lambda stage, *more: names.append(stage.name) or real(stage, *more)):
+    with mock.patch.object(
+        plan, "run_stage", lambda stage, *more, **named: names.append(stage.name) or real(stage, *more, **named)
+    ):
         yield names
 
 

@@ -24,10 +24,10 @@ def watched_stages():
     """Times the stages in this process, and lets `shared_stages` reach them."""
     run_stage = plan.run_stage
 
-    def run_watched(stage, *arguments):
+    def run_watched(stage, *arguments, **keywords):
         is_shared = _store and stage.name not in _NEVER_SHARED
         run = partial(_share, _store, stage) if is_shared else partial(_compute, stage)
-        return run_stage(replace(stage, run=run), *arguments)
+        return run_stage(replace(stage, run=run), *arguments, **keywords)
 
     with mock.patch.object(plan, "run_stage", run_watched):
         yield

@@ -8,6 +8,7 @@ import re
 import runpy
 import shutil
 import sqlite3
+import subprocess
 import sys
 from pathlib import Path
 
@@ -107,6 +108,41 @@ def test_the_manifest_tells_every_stage(small_run: Path) -> None:
 def test_two_processes_give_the_same_bytes(small_flight: Path, small_run: Path, tmp_path: Path) -> None:
     done = epitransfer("run", small_flight / "workflow.toml", "--out", tmp_path / "run", "--jobs", 2)
     assert done.returncode == 0, done.stderr
+    assert outputs(tmp_path / "run") == outputs(small_run)
+
+
+@pytest.mark.slow
+def test_five_processes_give_the_same_bytes(small_flight: Path, small_run: Path, tmp_path: Path) -> None:
+    on_five_cores = "from pipeline.engine import machine; machine.default_jobs = lambda: 5"
+    program = f"{on_five_cores}; from epitransfer.__main__ import main; main()"
+    words = ["run", str(small_flight / "workflow.toml"), "--out", str(tmp_path / "run"), "--jobs", "5"]
+    done = subprocess.run([sys.executable, "-c", program, *words], capture_output=True, text=True, check=True)
+    assert "is reduced" not in done.stderr
+    assert outputs(tmp_path / "run") == outputs(small_run)
+
+
+@pytest.mark.slow
+def test_a_cluster_that_loses_a_worker_and_gains_one_gives_the_same_bytes(
+    small_flight: Path, small_run: Path, tmp_path: Path
+) -> None:
+    distributed = pytest.importorskip("distributed")
+    with distributed.LocalCluster(n_workers=0, protocol="tcp://", dashboard_address=None) as cluster:
+        address = cluster.scheduler_address
+        worker = [sys.executable, "-m", "distributed.cli.dask_worker", address, "--no-nanny", "--nthreads", "1"]
+        run = [sys.executable, "-m", "epitransfer", "run", str(small_flight / "workflow.toml"), "--scheduler", address]
+        processes = [subprocess.Popen([*worker, "--no-dashboard"]) for _ in range(2)]
+        try:
+            cluster.wait_for_workers(2, timeout=120)
+            with subprocess.Popen([*run, "--out", str(tmp_path / "run")], stderr=subprocess.PIPE, text=True) as done:
+                assert next(line for line in done.stderr if line.startswith("pair "))
+                processes[0].kill()
+                processes.append(subprocess.Popen([*worker, "--no-dashboard"]))
+                printed = done.stderr.read()
+        finally:
+            for process in processes:
+                process.kill()
+                process.wait()
+    assert done.returncode == 0, printed
     assert outputs(tmp_path / "run") == outputs(small_run)
 
 

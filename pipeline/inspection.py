@@ -20,6 +20,7 @@ import pyarrow.parquet as pq
 from pipeline.engine.config import MAX_FAILED_SHARE
 from pipeline.engine.errors import EpiTransferError, InputError, MissingInformationError
 from pipeline.engine.extras import missing_package_error
+from pipeline.engine.limits import MRK_BYTES
 from pipeline.engine.work import Work
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.georeferencing.camera_clock import LOCAL_TIME_SOURCES
@@ -42,15 +43,18 @@ from pipeline.readers.bags.bag_parts import group_parts, is_bag
 from pipeline.readers.files import (
     BAG_METADATA,
     BAG_SUFFIXES,
+    CONVERT_PHOTOS,
     IMAGE_SUFFIXES,
     LOG_SUFFIXES,
     MARK_SUFFIXES,
     RASTER_SUFFIXES,
     TILE_SUFFIXES,
     VIDEO_SUFFIXES,
+    describe_other_photos,
     find_files,
     find_masks,
     find_sibling_files,
+    find_sidecars,
     find_subtitles,
     is_log_folder,
     is_url,
@@ -230,18 +234,21 @@ def describe(
             # Text files in a folder may be anything: only known formats count. One given by itself must be a log.
             and (file == source or not file.lower().endswith(TEXT_SUFFIXES) or is_known_format(file))
         ]
-    # A run takes photos, masks and exposure marks from a folder of photos, and nothing else.
-    used = [*images, *masks, *find_sibling_files(images, MARK_SUFFIXES)] if images else [one["source"] for one in out]
+    # A run takes only these from a folder of photos.
+    beside = [*masks, *find_sibling_files(images, MARK_SUFFIXES), *find_sidecars(images)]
+    used = [*images, *beside] if images else [one["source"] for one in out]
     if out and (unused := list_unused_files([source], [*used, *others])):
         out[0 if images else -1].setdefault("unused", []).extend(one.to_json() for one in unused)
-    if not out and files == [source]:
+    other_photos = "" if out else describe_other_photos([source])
+    if not out and not other_photos and files == [source]:
         out = [describe_log(source, reader)]
     if not out:
         raise InputError(
             "E-INSPECT-01", "no file with a known format", where=source,
-            found="a folder" if Path(source).is_dir() else Path(source).name,
+            found=other_photos or ("a folder" if Path(source).is_dir() else Path(source).name),
             expected="photos, logs, bags, videos, a calibration, tiles, rasters, outlines, tables, or a run folder",
-            hint="if a log has another file extension, give the file itself, not its folder",
+            hint=CONVERT_PHOTOS if other_photos
+            else "if a log has another file extension, give the file itself, not its folder",
         )  # fmt: skip
     return out
 
@@ -477,7 +484,7 @@ def _count_messages(items: Iterable[tuple[str, PhotoRecord]]) -> list[dict[str, 
 
 
 def _describe_marks(location: str) -> dict[str, Any]:
-    marks = read_marks(read_source(location), location)
+    marks = read_marks(read_source(location, MRK_BYTES.most + 1), location)
     names = ("latitude_deg", "longitude_deg", "height_m", "sigma_up_m")
     return {
         "kind": "rtk exposure marks",

@@ -166,6 +166,7 @@ class ExportFile(BaseModel):
     classes: tuple[int, ...] | int | str | None = None
     with_photos: bool = False
     max_depth: float | None = None
+    plain: bool = False
 
 
 class ExportConfig(BaseModel):

@@ -73,6 +73,7 @@ class ExportFormat:
     extra: str | None = None  # the key in `EXTRAS` of the packages that the writer needs
     has_levels: bool = False  # of detail, in many files on the globe; so the size of the site does not limit the detail
     takes_work: bool = False  # the writer of points takes `work`
+    can_be_plain: bool = False  # the writer of points takes `plain`
 
     def fits(self, path: Path) -> bool:
         """Whether a file has one of the suffixes."""
@@ -92,7 +93,7 @@ class ExportFormat:
 _points = partial(
     ExportFormat, kind=FormatKind.POINTS, products=(Product.POINTS, Product.DENSE, Product.TERRAIN), has_classes=True
 )
-_las = partial(_points, writer="pipeline.exports.las:write_las", takes_work=True)
+_las = partial(_points, writer="pipeline.exports.las:write_las", takes_work=True, can_be_plain=True)
 _geotiff = partial(ExportFormat, (".tif", ".tiff"), FormatKind.RASTER)
 _mesh = partial(ExportFormat, kind=FormatKind.MESH, products=(Product.MESH,))
 _contours = partial(ExportFormat, kind=FormatKind.LINES, products=(Product.CONTOURS,))

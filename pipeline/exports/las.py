@@ -78,9 +78,10 @@ def write_las(
     is_ground: GroundTest | None = None,
     verdict: Judgement | None = None,
     work: Work | None = None,
+    plain: bool = False,
 ) -> None:
-    """Writes a dataset as LAS or LAZ. Each row group is one chunk, which a worker makes and compresses."""
-    header, chunks = _header(points), list[tuple[int, int]]()
+    """Writes a dataset as LAS or LAZ; a `plain` one has no extra bytes. Workers make and compress its chunks."""
+    header, chunks = _header(points, plain=plain), list[tuple[int, int]]()
     header.vlrs.extend(_own_records(points, verdict))
     header.partial_reset()
     coding = lazrs.LazVlr.new_for_compression(header.point_format.id, header.point_format.num_extra_bytes, True)
@@ -89,7 +90,11 @@ def write_las(
         header.set_compressed(True)
     classify = partial(_classify_ground, is_ground) if is_ground else classify
     pack = partial(
-        _pack_chunk, _header(points), coding.record_data() if compressed else None, classify, _height_unit_m(points)
+        _pack_chunk,
+        _header(points, plain=plain),
+        coding.record_data() if compressed else None,
+        classify,
+        _height_unit_m(points),
     )
     with path.open("wb") as file:
         header.write_to(file)
@@ -152,7 +157,7 @@ def to_wkt1(crs: CRS) -> str:
     return f'COMPD_CS["{crs.name} + ellipsoidal height",{text},{vertical}]'
 
 
-def _header(points: PointDataset) -> laspy.LasHeader:
+def _header(points: PointDataset, *, plain: bool = False) -> laspy.LasHeader:
     header = laspy.LasHeader(version="1.4", point_format=7)
     header.scales = np.full(3, SCALE_M / 10 ** extra_decimals(points.crs))
     header.offsets = np.floor(points.bounds[:3])
@@ -164,6 +169,8 @@ def _header(points: PointDataset) -> laspy.LasHeader:
     header.global_encoding.gps_time_type = GpsTimeType.STANDARD
     header.global_encoding.wkt = True
     header.vlrs.append(WktCoordinateSystemVlr(to_wkt1(points.crs)))
+    if plain:
+        return header
     for _, name, kind, text in _EXTRA_DIMENSIONS:
         header.add_extra_dim(laspy.ExtraBytesParams(name, kind, text if has_unit(points.crs) else text.split(",")[0]))
     # laspy would take their range from the first point of each chunk.
@@ -202,7 +209,7 @@ def _las_points(
     for colour in _COLOURS:
         # The specification asks for the full range of 16 bits.
         record[colour] = table.column(colour).to_numpy().astype(np.uint16) * 257
-    for column, name, kind, _ in _EXTRA_DIMENSIONS:
+    for column, name, kind, _ in _EXTRA_DIMENSIONS if header.point_format.num_extra_bytes else ():
         values = height_m / unit_m if name == _HEIGHT else table.column(column).to_numpy()
         record[name] = np.minimum(values, np.iinfo(np.uint16).max).astype(kind) if kind == "u2" else values
     times = table.column("time")
@@ -229,10 +236,11 @@ def write_copc(
     # Only an error of this process says how to install it.
     importlib.import_module("copclib")
     classify = partial(_classify_ground, is_ground) if is_ground else classify
-    header, low = _header(points), np.array(points.bounds[:3])
+    header = _header(points)
+    low, high = _round_bounds(points, header)
     depth = int(np.clip(np.ceil(0.5 * np.log2(points.rows / _BRANCH_POINTS)), 0, _DEEPEST_BRANCH))
     step = header.scales[0]
-    octree = Octree((low - header.offsets) / step, float(np.max(points.bounds[3:] - low) / step) + 1.0, depth)
+    octree = Octree((low - header.offsets) / step, float(np.max(high - low) / step) + 1.0, depth)
     times: list[float] = []
     with TemporaryDirectory(dir=path.parent) as scratch:
         for table in points.within(None, _COLUMNS):
@@ -242,6 +250,12 @@ def write_copc(
                 append_records(Path(scratch, f"{key}.branch"), some)
         _run_apart(partial(_write_octree, points, path.absolute(), octree, Path(scratch).absolute()))
     _complete_file(path, points.rows, times, _own_records(points, verdict))
+
+
+def _round_bounds(points: PointDataset, header: laspy.LasHeader) -> Floats:
+    """(2, 3) the lowest and the highest coordinates, rounded as those of the points are."""
+    steps = np.round((np.reshape(points.bounds, (2, 3)) - header.offsets) / header.scales)
+    return np.asarray(steps * header.scales + header.offsets, np.float64)
 
 
 def _run_apart(job: Callable[[], None]) -> None:
@@ -268,7 +282,7 @@ def _write_octree(points: PointDataset, path: Path, octree: Octree, scratch: Pat
     extra = copclib.LazReader(described.name).laz_config.extra_bytes_vlr
     scale, offset = (copclib.Vector3(*values.tolist()) for values in (header.scales, header.offsets))
     config = copclib.CopcConfigWriter(7, scale, offset, to_wkt1(points.crs), extra)
-    low, high = np.array(points.bounds[:3]), np.array(points.bounds[3:])
+    low, high = _round_bounds(points, header)
     edge_m = octree.edge * header.scales[0]
     about = config.las_header
     about.min, about.max = (copclib.Vector3(*corner.tolist()) for corner in (low, high))

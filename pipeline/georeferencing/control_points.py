@@ -199,11 +199,13 @@ def match_observations(
     left_out: dict[str, str] = {}
     seen: list[list[tuple[str, GcpImagePoint]]] = [[] for _ in listed.points]
     for sighting in listed.image_points:
-        found = names.find_frames(sighting.image)
+        found = names.find_frames(sighting.image, listed.where)
         frame = found[0] if found else ""
         row = f"{sighting.image}, line {sighting.line}"
         if len(found) > 1:
-            left_out[row] = f"{len(found)} photos have this name: add the folder, as in {images[frame]}"
+            left_out[row] = (
+                f"{len(found)} photos have this name: add the folder, as in {images[frame]} or {images[found[1]]}"
+            )
         elif frame not in cameras:
             left_out[row] = "this photo is not usable" if found else "no such photo in the flight"
         elif any(frame == other for other, _ in seen[sighting.point_index]):

@@ -15,7 +15,7 @@ from pipeline.engine.work import Work
 from pipeline.georeferencing.exposure_marks import MarkFile
 from pipeline.georeferencing.photo_sets import complete_hemispheres, select_best_bands
 from pipeline.images.cache import store_copies
-from pipeline.readers.files import MARK_SUFFIXES, find_sibling_files, printable_location, read_source
+from pipeline.readers.files import MARK_SUFFIXES, find_sibling_files, find_sidecars, printable_location, read_source
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration
 from pipeline.readers.photos.image_decoding import decode_image
 from pipeline.readers.photos.makers import Band
@@ -55,7 +55,7 @@ def read_photos(context: Work, photos: Sequence[str], calibration: CameraCalibra
 def read_all_lenses(context: Work, photos: Sequence[str], calibration: CameraCalibration | None) -> list[PhotoRecord]:
     """As `read_photos`, but each file is a photo of its own."""
     work = partial(_read_photo_shard, calibration, context.cache)
-    files = copy_remote_files(context, photos)
+    files = copy_remote_files(context, [*photos, *find_sidecars(photos)])[: len(photos)]
     parts = context.map(work, files, shard=_SHARD, label="photos")
     read = zip((record for part in parts for record in part), photos, strict=True)
     return [replace(record, location=printable_location(location)) for record, location in read]

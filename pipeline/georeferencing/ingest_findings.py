@@ -84,10 +84,11 @@ def photos_with_notes(found: IngestTables, placed: GeoreferencedPhotos) -> list[
 
 
 def _log_problems(placed: GeoreferencedPhotos, logs: Sequence[LogStreams]) -> Iterator[str]:
+    with_images = {placed.logs[stamp.log_index].log.name for stamp in placed.stamps.values()}
     for streams in logs:
         losses = streams.log.possible_losses if placed.unplaced else streams.log.losses
         yield from (f"{streams.log.name}: {text}" for text in losses)
-        if streams.log.name not in placed.used:
+        if streams.log.name not in placed.used and (streams.track or streams.log.name not in with_images):
             why = ": ".join(filter(None, ["no photo got a pose from it", placed.refusals.get(streams.log.name)]))
             if any(one.place and one.source == streams.log.name for some in placed.offers.values() for one in some):
                 why = "other sources are more accurate"

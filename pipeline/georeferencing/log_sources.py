@@ -32,6 +32,7 @@ class LogSource:
     recording: VideoRecording | None = None  # all files of that video, and its subtitles
     more: tuple[str, ...] = ()  # further files of a bag that was split
     rig: Rig | None = None  # of a bag with images
+    orientation: int = 1  # of the frames of a video, as the tag of EXIF
 
 
 def read_sources(
@@ -114,13 +115,20 @@ def _join_videos(
     if tracks or any(subtitles for _, subtitles in files):
         flagged = [log for log in tracks if log.recordings]
         videos = join_videos(files, partial(find_logged_video, logs=flagged) if flagged else None)
-        return [LogSource(select(v.subtitles.log, None), v.images, v.files[0].location, v) for v in videos]
+        return [
+            LogSource(
+                select(v.subtitles.log, None), v.images, v.files[0].location, v, orientation=v.files[0].orientation
+            )
+            for v in videos
+        ]
     loss = "the video has no subtitles, so its frames have no positions. If the drone wrote an .SRT file, copy it too"
     logs = [
         (FlightLog(file.location, "video", {}, TimeBase("boot"), losses=(loss + file.track_note,)), file)
         for file, _ in files
     ]
-    return [LogSource(select(log, None), file.frames, file.location) for log, file in logs]
+    return [
+        LogSource(select(log, None), file.frames, file.location, orientation=file.orientation) for log, file in logs
+    ]
 
 
 def _join_logs(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
 from typing import Any
@@ -12,6 +12,7 @@ import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.progress import format_length, pluralize
+from pipeline.georeferencing._named_rows import find_rows
 from pipeline.georeferencing.camera_clock import (
     STAMP_SIGMA_S,
     UTC_TIME_SOURCES,
@@ -32,7 +33,6 @@ from pipeline.georeferencing.log_streams import LogStreams, select_gimbal
 from pipeline.georeferencing.offer_checks import check_offers, check_same_site
 from pipeline.georeferencing.offers import Offer, offer_mark, offer_rows, offer_track
 from pipeline.georeferencing.pose_choice import PoseChoice, build_record, choose_poses
-from pipeline.readers.files import ImageNames
 from pipeline.readers.photos.mrk import ExposureMark
 from pipeline.readers.photos.photo_records import PhotoRecord
 
@@ -100,7 +100,10 @@ class GeoreferencedPhotos:
         if streams.track is None or not streams.track.image_names:
             return
         pairs = []
-        rows = _row_by_location(self.as_read, streams.track.image_names)
+        lists = [one.log.location for one in self.logs if one.has_image_names]
+        rows, ambiguity = find_rows(list(self.as_read), streams.track.image_names, streams.log.location, lists)
+        if ambiguity:
+            self.notes[ambiguity] = None
         for name, offer in offer_rows(streams, rows, self.as_read, self.clock_offset_s or 0.0).items():
             self.offers[name].append(offer)
             if (tagged := self.as_read[name].position) and offer.place and offer.place.position:
@@ -344,19 +347,3 @@ def _clock_mismatch_error(
         expected="camera events in the log, positions in the photos, or the offset to UTC in ingest.clock_offset_s",
         hint="; ".join(refused),
     )
-
-
-def _row_by_location(locations: Iterable[str], names: Sequence[str]) -> dict[str, int]:
-    """The row of each photo that is named, with or without folder and suffix, by location.
-
-    Without a clear match, a photo has no row: names repeat, because each card folder begins with DJI_0001 again.
-    """
-    photos = ImageNames({location: location for location in locations})
-    rows = {f"{row}:{name}": row for row, name in enumerate(names) if name}
-    listed = ImageNames({key: names[row].replace("\\", "/") for key, row in rows.items()})
-    out = {}
-    for key, row in rows.items():
-        found = photos.find_frames(names[row])
-        if len(found) == 1 and listed.find_frames(found[0]) == (key,):
-            out[found[0]] = row
-    return out

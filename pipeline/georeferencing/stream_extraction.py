@@ -236,7 +236,8 @@ def _extract_shard(
             if file.exists():
                 camera = source.recording.camera_at(time_ns, given) if source.recording else given
                 read = read_photo(str(file), camera, decode=partial(store_copies, cache))
-                record = replace(read, location=record.location)
+                orientation = source.orientation if source.video else read.orientation
+                record = replace(read, location=record.location, orientation=orientation)
             time = source.streams.utc_datetime(time_ns)
             notes = (*record.notes, stream.note) if stream.note else record.notes
             record = replace(record, time=time, time_source="header stamp" if time else "", notes=notes)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -16,7 +17,7 @@ from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
 from pipeline.images.fixed_pattern import add_obstacles
 from pipeline.images.image_files import RUN_IMAGES, ImageFile
-from pipeline.readers.files import ImageNames, MaskFiles, relative_to, without_suffix
+from pipeline.readers.files import ImageNames, MaskFiles, count_shared_folders, relative_to, without_suffix
 from pipeline.readers.mask_names import is_in_mask_folder, masked_name
 from pipeline.readers.photos.mask_images import MaskDoubt, read_mask, turn_as_stored
 
@@ -110,6 +111,10 @@ def _list_warnings(patterns: Mapping[str, _Pattern], unused: Sequence[str]) -> I
 def _assign_to_photos(images: Mapping[str, str], masks: MaskFiles, root: str) -> tuple[dict[str, list[str]], list[str]]:
     """The masks of each frame, and those that have the name of none."""
     names, own, unused = ImageNames(images), dict[str, list[str]](), []
+    # Their places tell which of several cards a folder of masks belongs to.
+    places = {frame: f"{root}/{image}" if root else image for frame, image in images.items()}
+    of_folders = {posixpath.dirname(image): places[frame] for frame, image in images.items()}.values()
+    is_repeated = len({posixpath.basename(image) for image in images.values()}) < len(images)
     for file in masks.files:
         relative = relative_to(file, root)
         name = masked_name(relative)
@@ -118,9 +123,13 @@ def _assign_to_photos(images: Mapping[str, str], masks: MaskFiles, root: str) ->
         if file in masks.beside and not is_in_mask_folder(relative):
             # Drones repeat the names in each folder.
             found = tuple(one for one in found if Path(images[one]).parent == Path(relative).parent)
-        elif len({without_suffix(images[one]) for one in found}) > 1:
+        elif is_repeated and "/" in name and not (found and images[found[0]].startswith(f"{name}.")):
+            most = max(count_shared_folders(place, file) for place in of_folders)
+            found = tuple(one for one in found if count_shared_folders(places[one], file) == most)
+        if len({without_suffix(images[one]) for one in found}) > 1:
             raise InputError(
-                "E-MASK-03", "a mask has the name of several photos", where=file, found=", ".join(found),
+                "E-MASK-03", "a mask has the name of several photos", where=file,
+                found=", ".join(images[one] for one in found),
                 hint="put it beside its photo as NAME_mask.png, or into a folder with the name of the photo's folder",
             )  # fmt: skip
         for one in found:

@@ -23,12 +23,16 @@ import yaml
 from pipeline.engine.digests import common_folder
 from pipeline.engine.errors import InputError, ResourceError
 from pipeline.engine.extras import missing_package_error
+from pipeline.engine.progress import pluralize
 from pipeline.engine.storage import call_storage, find_filesystem, is_missing, open_file
 from pipeline.readers._folder_walk import EntryKind, is_hidden, walk_folder, without_doubles
 from pipeline.readers.mask_names import MASK_SUFFIXES, is_mask, select_masks
 
 IMAGE_SUFFIXES = (".jpg", ".jpeg", ".tif", ".tiff", ".png")
 MARK_SUFFIXES = (".mrk",)
+RAW_SUFFIXES = (".dng", ".arw", ".cr2", ".cr3", ".nef", ".raf", ".rw2", ".orf", ".iiq", ".3fr", ".gpr", ".pef")
+OTHER_PHOTO_SUFFIXES = (*RAW_SUFFIXES, ".heic", ".heif", ".avif", ".webp", ".bmp", ".jp2", ".jxl")
+CONVERT_PHOTOS = "convert the photos to JPEG or TIFF, and keep their tags (EXIF and XMP)"
 _GLOB_CHARACTERS = "*?["
 
 
@@ -100,13 +104,33 @@ def find_images(photos: str | Sequence[str]) -> list[str]:
     files = {location for name in named for location in find_files(name, IMAGE_SUFFIXES)}
     found = sorted(without_doubles(files - select_masks(files)), key=numbered)
     if not found:
+        others = describe_other_photos(named)
         raise InputError(
             "E-PHOTOS-01", "no photos", where=", ".join(named) or "ingest.photos",
-            found="no files with the suffix " + ", ".join(IMAGE_SUFFIXES),
+            found=others or "no files with the suffix " + ", ".join(IMAGE_SUFFIXES),
             expected="a folder, a pattern such as photos/*.jpg, or a list of photos",
-            hint="check ingest.photos (--photos DIR)",
+            hint=CONVERT_PHOTOS if others else "check ingest.photos (--photos DIR)",
         )  # fmt: skip
     return found
+
+
+def describe_other_photos(names: Sequence[str]) -> str:
+    """The photos in formats that are not read, as a phrase; empty without any."""
+    files = [file for name in names for file in find_files(name, OTHER_PHOTO_SUFFIXES)]
+    formats = Counter(file.rpartition(".")[2].upper() for file in files if file.lower().endswith(OTHER_PHOTO_SUFFIXES))
+    counted = ", ".join(pluralize(count, f"{kind} file") for kind, count in sorted(formats.items()))
+    return f"only photos in a format that is not read: {counted}" if formats else ""
+
+
+def name_sidecars(photo: str) -> list[str]:
+    """Where its XMP file may be: darktable and digiKam write NAME.JPG.xmp, and Adobe and ExifTool NAME.xmp."""
+    return [name + suffix for name in (photo, without_suffix(photo)) for suffix in (".xmp", ".XMP")]
+
+
+def find_sidecars(photos: Sequence[str]) -> list[str]:
+    """The XMP files of some photos."""
+    names = {name for photo in photos for name in name_sidecars(_absolute(photo))}
+    return [file for file in find_sibling_files(photos, (".xmp",)) if file in names]
 
 
 @dataclass(frozen=True, slots=True)
@@ -303,6 +327,7 @@ class ImageNames:
     def __init__(self, images: Mapping[str, str]) -> None:
         # macOS stores "ü" as two characters; typed lists have one.
         images = {frame: unicodedata.normalize("NFC", image) for frame, image in images.items()}
+        self._images = images
         self._whole = {name: frame for frame, image in images.items() for name in (image, frame)}
         self._as_written: dict[str, set[str]] = {}
         self._any_case: dict[str, set[str]] = {}
@@ -311,8 +336,15 @@ class ImageNames:
                 self._as_written.setdefault(end, set()).add(frame)
                 self._any_case.setdefault(end.casefold(), set()).add(frame)
 
-    def find_frames(self, name: str) -> tuple[str, ...]:
-        """All frames that match a name."""
+    def find_frames(self, name: str, given_in: str = "") -> tuple[str, ...]:
+        """All frames that match a name; of several, those that are nearest to the file that it is `given_in`."""
+        frames = self._find_all(name)
+        if len(frames) < 2 or not given_in:
+            return frames
+        shared = [count_shared_folders(self._images[frame], given_in) for frame in frames]
+        return tuple(frame for frame, count in zip(frames, shared, strict=True) if count == max(shared))
+
+    def _find_all(self, name: str) -> tuple[str, ...]:
         name = unicodedata.normalize("NFC", name.replace("\\", "/"))
         if name in self._whole:
             return (self._whole[name],)
@@ -327,6 +359,18 @@ class ImageNames:
             if found:
                 return tuple(sorted(found))
         return ()
+
+
+def count_shared_folders(image: str, file: str) -> int:
+    """How many folders of an image, from the top, hold a file too. A list may also have the name of the last one.
+
+    A relative `image` starts at an unknown folder, so the file must be in its own.
+    """
+    folders = image.replace(os.sep, "/").split("/")[:-1]
+    *of_file, name = unicodedata.normalize("NFC", _absolute(file).replace(os.sep, "/")).split("/")
+    if is_url(image) or Path(image).is_absolute():
+        return len(os.path.commonprefix([folders, [*of_file, without_suffix(name)]]))  # noqa: RUF071 - lists of names
+    return len(folders) if of_file[len(of_file) - len(folders) :] == folders else 0
 
 
 def without_suffix(path: str) -> str:

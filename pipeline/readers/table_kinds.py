@@ -15,15 +15,16 @@ from pipeline.readers.logs.pose_layouts import find_pose_table
 from pipeline.readers.text.column_names import POSE_COLUMNS, match_columns
 from pipeline.readers.text.control_points import parse_control_points
 from pipeline.readers.text.known_lengths import parse_lengths
-from pipeline.readers.text.survey_points import load_survey
+from pipeline.readers.text.survey_points import parse_survey
 from pipeline.readers.text.text_table import is_image_name
 from pipeline.readers.text.typed_text import is_number
 
 TEXT_SUFFIXES = (".csv", ".txt", ".tsv", ".pos")
 # Notes have a line or two that read like a row.
 _FEWEST_POINTS = 3
-# A longer text is none that people type, and would take long to try.
+# A longer text would take long to try, so its head decides.
 _MOST_BYTES = min(1 << 20, CONTROL_BYTES.most)
+_HEAD_BYTES = 1 << 16
 
 
 class TableKind(StrEnum):
@@ -37,7 +38,9 @@ class TableKind(StrEnum):
 def find_table_kind(location: str) -> TableKind | None:
     """The kind whose reader takes a file; None for logs and other texts."""
     data = read_source(location, _MOST_BYTES + 1)
-    if len(data) > _MOST_BYTES or (is_known_format(location) and not _names_points(decode_text(data))):
+    if len(data) > _MOST_BYTES:
+        data = decode_text(data[:_HEAD_BYTES]).rpartition("\n")[0].encode()
+    if is_known_format(location) and not _names_points(decode_text(data)):
         return None
     with suppress(EpiTransferError):
         parse_control_points(data, location)
@@ -47,7 +50,7 @@ def find_table_kind(location: str) -> TableKind | None:
         if listed.marks.points or listed.has_header:
             return TableKind.LENGTHS
     with suppress(EpiTransferError):
-        survey = load_survey(location)
+        survey = parse_survey(data, location)
         if survey.has_header or (len(survey.points) >= _FEWEST_POINTS and not survey.losses):
             return TableKind.SURVEY
     return None

@@ -21,6 +21,7 @@ from pipeline.readers.files import (
     IMAGE_SUFFIXES,
     LOG_SUFFIXES,
     MARK_SUFFIXES,
+    OTHER_PHOTO_SUFFIXES,
     RASTER_SUFFIXES,
     TILE_SUFFIXES,
     VIDEO_SUFFIXES,
@@ -35,10 +36,6 @@ from pipeline.readers.log_formats import HEAD_BYTES, is_known_format
 from pipeline.readers.mask_names import MASK_SUFFIXES
 from pipeline.readers.table_kinds import TEXT_SUFFIXES, TableKind, find_table_kind
 
-_OTHER_PHOTOS = (
-    ".dng", ".arw", ".cr2", ".cr3", ".nef", ".raf", ".rw2", ".orf", ".iiq", ".3fr", ".heic", ".heif", ".avif", ".webp",
-    ".bmp", ".jp2", ".jxl",
-)  # fmt: skip
 _SIDECARS = (".xmp", ".lrf", ".lrv", ".thm", ".scr", ".aae", ".aux.xml", ".ovr")
 _RAW_GNSS = re.compile(r"(\.(obs|nav|rtk|rtb|ubx|sbf|\d\d[onp])|(ppkraw|eventlog)\.bin)$")
 _ARCHIVES = (".zip", ".7z", ".rar", ".tar", ".tgz", ".gz", ".bz2", ".xz")
@@ -117,10 +114,10 @@ def _list_unused_entries(inputs: Iterable[str], used: Collection[str]) -> list[_
     return entries
 
 
-def _group_by_reason(entries: Iterable[_Entry], find_reason: Callable[[str], Reason]) -> list[UnusedInputs]:
+def _group_by_reason(entries: Iterable[_Entry], explain: Callable[[str], Reason]) -> list[UnusedInputs]:
     found: dict[Reason, list[str]] = defaultdict(list)
     for folder, location, known in entries:
-        found[known or find_reason(location)].append(printable_location(relative_to(location, folder)))
+        found[known or explain(location)].append(printable_location(relative_to(location, folder)))
     return [_collect(reason, found[reason]) for reason in Reason if reason in found]
 
 
@@ -128,6 +125,11 @@ def list_unused_columns(location: str, names: Sequence[str]) -> list[UnusedInput
     """The entry for those columns of a table that are not read, if there are any."""
     table = printable_location(PurePosixPath(location.replace(os.sep, "/")).name)
     return [_collect(Reason.COLUMN, [f"{table}: {name[:40]}" for name in names])] if names else []
+
+
+def find_reason(location: str) -> Reason:
+    """What a file by itself could be used for."""
+    return _find_reason(location, (), ())
 
 
 def describe_suspects(unused: Sequence[UnusedInputs]) -> list[str]:
@@ -167,7 +169,7 @@ def _find_reason(location: str, used_stems: Collection[str], videos: Collection[
     *_, folder, name = path.replace(os.sep, "/").split("/")
     stem = without_suffix(path)
     is_among_masks = "mask" in folder and name.endswith((*MASK_SUFFIXES, ".psd", ".xcf"))
-    is_raw = name.endswith(_OTHER_PHOTOS)
+    is_raw = name.endswith(OTHER_PHOTO_SUFFIXES)
     by_name = {
         Reason.COPY: name.endswith(_SIDECARS) or (is_raw and stem in used_stems),
         Reason.MASK: is_among_masks or ("mask" in name and not name.endswith((*TEXT_SUFFIXES, ".md", ".py"))),

@@ -32,6 +32,8 @@ _SAME_DATE_S = 5.0
 _SAME_PLACE_DEG = 2e-4
 # A lens that keeps its zoom for a shorter time is zooming.
 _STEADY_ZOOM_S = 1.0
+# The orientation tags of EXIF, by the counter-clockwise rotation that shows a frame upright.
+_ORIENTATIONS = {90: 8, 180: 3, 270: 6}
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +46,7 @@ class VideoFile:
     created_s: float  # Since 1970 in an unknown time zone; NaN if not stated
     unread_track: str = ""  # The type of a data track that may hold poses
     index: FrameIndex | None = None
+    orientation: int = 1  # The EXIF tag that turns a photo as players turn these frames
 
     @property
     def track_note(self) -> str:
@@ -151,7 +154,10 @@ def read_video_file(location: str) -> tuple[VideoFile, Subtitles | None]:
         created_s = datetime.fromisoformat(created).replace(tzinfo=UTC).timestamp()
     except ValueError:
         created_s = nan
-    file = VideoFile(location, frames, facts["duration_s"], created_s, facts.get("unread_track", ""), index)
+    orientation = _ORIENTATIONS.get(facts["rotation_deg"] % 360, 1)
+    file = VideoFile(
+        location, frames, facts["duration_s"], created_s, facts.get("unread_track", ""), index, orientation
+    )
     inside = subtitles_inside(location)
     if (name := find_subtitles(location)) is None:
         return file, inside

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from glob import escape
 from pathlib import Path
@@ -12,13 +13,17 @@ from pipeline.engine.errors import EpiTransferError, InputError
 from pipeline.engine.progress import list_first
 from pipeline.readers._folder_walk import EntryKind, walk_folder, without_doubles
 from pipeline.readers._image_kinds import ImageKind, find_image_kind
+from pipeline.readers._side_files import DRAWING_SUFFIXES
 from pipeline.readers.files import (
     BAG_SUFFIXES,
+    CONVERT_PHOTOS,
     IMAGE_SUFFIXES,
     LOG_SUFFIXES,
     MARK_SUFFIXES,
     TILE_SUFFIXES,
     VIDEO_SUFFIXES,
+    describe_other_photos,
+    find_sidecars,
     is_log_folder,
     read_source,
 )
@@ -29,6 +34,7 @@ from pipeline.readers.photos.calibration_files import parse_kalibr_cameras
 from pipeline.readers.photos.camera_intrinsics import read_calibration
 from pipeline.readers.photos.photo_records import read_photo
 from pipeline.readers.text.control_points import load_control_points
+from pipeline.readers.unused_files import Reason, find_reason
 
 SOURCE_KEYS = ("photos", "videos", "bags")
 SECTION_OF_INPUT = {
@@ -39,6 +45,18 @@ SECTION_OF_INPUT = {
     "depth_images": "score",
 }
 _MOST_NAMED = 10
+_SETTINGS = {
+    Reason.LOG: ("ingest", "logs"),
+    Reason.CALIBRATION: ("ingest", "camera"),
+    Reason.MASK: ("ingest", "masks"),
+    Reason.PHOTO: ("ingest", "photos"),
+    Reason.VIDEO: ("ingest", "videos"),
+    Reason.CONTROL: ("refine", "control_points"),
+    Reason.LENGTHS: ("refine", "distances"),
+}
+_SINGLE_FILES = ("camera", "control_points", "area")
+# These need a step before a setting takes them.
+_WITH_ADVICE = (Reason.SURVEY, Reason.GNSS)
 # What a file is, if no setting takes it.
 _OTHER, _OWN, _COPY, _RASTER = "", "exports of EpiTransfer", "second copies of photos", "rasters beside LiDAR tiles"
 # A web map and a dataset name the program in these files.
@@ -50,15 +68,35 @@ def find_flight_inputs(folder: Path) -> tuple[dict[str, list[str]], list[str]]:
     """The values by the key of a workflow, and notes on the other files; raises an InputError without images."""
     named, unused = find_inputs(folder)
     if not named.keys() & SOURCE_KEYS:
+        others = describe_other_photos([str(folder)]) if folder.is_dir() else ""
         raise InputError(
-            "E-INIT-02", "the folder has no photos, no bag with images, and no video", where=str(folder),
-            hint="copy the files of the flight into it",
+            "E-INIT-02", "the folder has no photos, no bag with images, and no video", where=str(folder), found=others,
+            hint=CONVERT_PHOTOS if others else "copy the files of the flight into it",
         )  # fmt: skip
-    notes = [
-        f"not in the workflow{f', as {kind}' if kind else ''}: {list_first(paths, _MOST_NAMED)}"
-        for kind, paths in unused.items()
-    ]
+    notes = []
+    for kind, paths in unused.items():
+        heading = f"not in the workflow{f', as {kind}' if kind else ''}: {list_first(paths, _MOST_NAMED)}"
+        advice = [_advise(folder, path, kind, named) for path in paths[:_MOST_NAMED]]
+        notes.append("\n  ".join([heading, *filter(None, advice)]))
     return named, notes
+
+
+def _advise(folder: Path, path: Path, kind: str, named: Mapping[str, list[str]]) -> str:
+    """The line of a workflow that would use a file, with what that setting has so far; empty if none takes it."""
+    if kind in (_OWN, _COPY):
+        return ""
+    reason = Reason.LOG if (folder / path).is_dir() else find_reason(str(folder / path))
+    setting = _SETTINGS.get(reason)
+    if kind == _RASTER:
+        setting = "score", "lidar"
+    elif path.name.lower().endswith(DRAWING_SUFFIXES):
+        setting = "export", "area"
+    if setting is None:
+        return f"{path.as_posix()}: {reason}" if reason in _WITH_ADVICE else ""
+    section, key = setting
+    names = [*([] if key in _SINGLE_FILES else named.get(key, [])), path.as_posix()]
+    value = json.dumps(names if names[1:] else names[0], ensure_ascii=False)
+    return f"to use {path.as_posix()}, under [{section}]: {key} = {value}"
 
 
 def find_inputs(folder: Path) -> tuple[dict[str, list[str]], dict[str, list[Path]]]:
@@ -79,6 +117,8 @@ def find_inputs(folder: Path) -> tuple[dict[str, list[str]], dict[str, list[Path
     if found["photos"]:
         found["logs"] += found.pop("bags", [])
         found[_OTHER] += found.pop("videos", [])
+    sidecars = set(find_sidecars([str(folder / path) for path in photos]))
+    found[_OTHER] = [path for path in found[_OTHER] if str((folder / path).absolute()) not in sidecars]
     every = [path for paths in found.values() for path in paths]
     found[_OTHER] += alone
     unused = {kind: paths for kind in (_OTHER, _OWN, _COPY, _RASTER) if (paths := found.pop(kind, []))}

@@ -262,6 +262,7 @@ class Run:
         classes: Sequence[int] | int | str | None = None,
         with_photos: bool = False,
         max_depth: float | None = None,
+        plain: bool = False,
         overwrite: bool = False,
         jobs: int | None = None,
         progress: bool = False,
@@ -281,13 +282,14 @@ class Run:
             classes=classes,
             with_photos=with_photos,
             max_depth=max_depth,
+            plain=plain,
         )
         work = partial(
             export_product, self.folder, place, product=file.product, crs=file.crs, cell=file.cell,
             interval=file.interval, max_quality=file.max_quality, overwrite=overwrite, jobs=_jobs(jobs), strict=strict,
             area=None if area is None else _path(area), base=file.base, lossless=file.lossless, index=file.index,
             classes=file.classes,
-            with_photos=file.with_photos, max_depth=file.max_depth,
+            with_photos=file.with_photos, max_depth=file.max_depth, plain=file.plain,
         )  # fmt: skip
         listener = _listener(progress=progress)
         with self._reading("fuse", "points"):

@@ -83,6 +83,9 @@ def command(
     strict: Annotated[
         bool, typer.Option("--strict", help="Write nothing, and end with 8, if the map is unusable or fails [accept].")
     ] = False,
+    plain: Annotated[
+        bool, typer.Option("--plain", help="LAS or LAZ without extra bytes, for programs that refuse them.")
+    ] = False,
 ) -> None:
     """Writes points, rasters, contours, a mesh, volumes, a PDF, a web map, a COLMAP model or the lens.
 
@@ -92,7 +95,7 @@ def command(
     done = export_product(
         run, to, product=product, crs=crs, cell=cell, interval=interval, max_quality=max_quality, overwrite=overwrite,
         jobs=choose_jobs(jobs), scheduler=scheduler, strict=strict, area=area, base=base, lossless=lossless,
-        index=index, classes=classes, with_photos=with_photos, max_depth=max_depth,
+        index=index, classes=classes, with_photos=with_photos, max_depth=max_depth, plain=plain,
     )  # fmt: skip
     remark = warn_of_verdict(done.verdict)
     fields = asdict(done) | result_fields(done.verdict)
@@ -115,6 +118,7 @@ def export_product(
     classes: str | int | Sequence[int] | None = None,
     with_photos: bool = False,
     max_depth: float | None = None,
+    plain: bool = False,
     overwrite: bool = False,
     jobs: int = 1,
     scheduler: str | None = None,
@@ -127,7 +131,7 @@ def export_product(
     def write(path: Path) -> Export:
         request = check_request(
             run, path, product, crs, cell, interval, max_quality, area=area, base=base, lossless=lossless, index=index,
-            classes=classes, with_photos=with_photos, max_depth=max_depth,
+            classes=classes, with_photos=with_photos, max_depth=max_depth, plain=plain,
         )  # fmt: skip
         request.check_unit(RunFolder(run).facts.ingest)
         if strict:
@@ -202,7 +206,7 @@ def _list_requests(folder: RunFolder, configuration: Configuration) -> list[Expo
             folder.root, to, file.product, file.crs, file.cell, file.interval, file.max_quality,
             area=Path(area) if area else None, base=file.base, lossless=file.lossless, index=file.index,
             classes=file.classes,
-            with_photos=file.with_photos, max_depth=file.max_depth,
+            with_photos=file.with_photos, max_depth=file.max_depth, plain=file.plain,
         )  # fmt: skip
         needed = {Product.DENSE: "dense", Product.CAMERA: "refine"}.get(request.product, "fuse")
         if needed not in configuration.sections and not request.is_model:

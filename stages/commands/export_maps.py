@@ -108,7 +108,9 @@ def _export_ground_points(job: ExportJob) -> str:
 
 
 def _write_points(job: ExportJob, points: PointDataset, classify: Classifier) -> None:
-    named = {"work": job.work} if job.request.format.takes_work else {}
+    named: dict[str, object] = {"work": job.work} if job.request.format.takes_work else {}
+    if job.request.plain:
+        named["plain"] = True
     with job.new_file() as path:
         job.write(points, path, classify=classify, **named)
 

@@ -44,6 +44,7 @@ class ExportRequest:
     classes: tuple[PointClass, ...] = ()  # of the points to write; none for all
     with_photos: bool = False  # of a web map
     max_depth_m: float | None = None  # of depth maps
+    plain: bool = False  # a LAS or LAZ file without extra bytes
 
     @property
     def format(self) -> ExportFormat:
@@ -96,6 +97,7 @@ def check_request(
     classes: str | int | Sequence[int] | None = None,
     with_photos: bool = False,
     max_depth: float | None = None,
+    plain: bool = False,
 ) -> ExportRequest:
     """The request with these options; raises a UsageError if one is invalid or has no meaning for the product."""
     check_destination(run, to)
@@ -111,7 +113,7 @@ def check_request(
         to, chosen, crs, cell_m, levels, max_quality, area, parse_base(base) if is_volumes else None, lossless,
         Index(index if index in list(Index) else Index.NDVI) if chosen is Product.INDEX or is_site else None,
         () if classes is None else parse_classes(classes),
-        with_photos=with_photos, max_depth_m=max_depth,
+        with_photos=with_photos, max_depth_m=max_depth, plain=plain,
     )  # fmt: skip
     contours, is_map = request.product is Product.CONTOURS, request.product not in (Product.CAMERA, Product.REPORT)
     is_tiles = request.format.kind is FormatKind.TILES
@@ -141,6 +143,12 @@ def check_request(
         ("--lossless", lossless or None, is_photo, "this option only for the orthophoto in a .tif file"),
         ("--max-depth", max_depth, chosen is Product.DEPTHS, "this option only with --product depths"),
         ("--max-depth", max_depth, (max_depth or 0.0) > 0.0, "metres above 0"),
+        (
+            "--plain",
+            plain or None,
+            request.format.can_be_plain,
+            "this option only for a .las or .laz file, not for COPC",
+        ),
         ("--with-photos", with_photos or None, is_site, "this option only with --product webmap"),
     )
     for option, value, valid, expected in checks:

@@ -57,6 +57,12 @@ class RunTraits:
         """The heights of a log were taken for ellipsoidal ones."""
         return self.has_log() and self._ingested.get("height_datum") == ELLIPSOIDAL
 
+    def has_ellipsoidal_tags(self) -> bool:
+        """Heights from the tags were taken for ellipsoidal ones, although no position is accurate to decimetres."""
+        sigmas_m = [sigma_m for sigma_m in self._column("frames", "sigma_up_m") or () if sigma_m]
+        is_tagged = "the tags" in self._ingested.get("position_sources", ())
+        return is_tagged and self._ingested.get("height_datum") == ELLIPSOIDAL and min(sigmas_m, default=1.0) >= 1.0
+
     def has_barometer_heights(self) -> bool:
         """The heights are above take-off."""
         return self._ingested.get("height_datum") == TAKEOFF

@@ -101,6 +101,11 @@ WRONG_RESULTS = (
         "unreleased", "refine", RunTraits.has_parts,
     ),
     WrongResult(
+        "from DJI photos with `AltitudeType=RtkAlt`, but without RTK",
+        "**Their heights counted as ellipsoidal, and were off by the height of the geoid,** often 30 m",
+        "unreleased", "ingest", RunTraits.has_ellipsoidal_tags,
+    ),
+    WrongResult(
         "without positions, with a flying height and no focal length",
         "**The focal length could be half the true one,** because the model had no unit yet",
         "unreleased", "ingest", RunTraits.is_free_network,

@@ -321,12 +321,12 @@ def _find_readout(exif: Exif, xmp: Xmp, width: int, height: int) -> tuple[float,
 def parse_dewarp_data(text: str) -> tuple[float, ...] | None:
     """Parses DewarpData, "date;fx,fy,cx,cy,k1,k2,p1,p2,k3", where the date may be missing; None when invalid.
 
-    The principal point is relative to the image centre, px.
+    The principal point is relative to the image centre, px. DewarpDataK6 goes on with k4, k5 and k6.
 
-    Source: DJI Phantom 4 RTK and Mavic 3M image processing guides.
+    Source: DJI Phantom 4 RTK and Mavic 3M image processing guides; Matrice 4 Series user manual, "Photo File".
     """
     values = parse_numbers(text.rpartition(";")[2])
-    return values if len(values) == 9 and values[0] > 0.0 and values[1] > 0.0 else None
+    return values if len(values) in {9, 12} and values[0] > 0.0 and values[1] > 0.0 else None
 
 
 def _from_fisheye_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
@@ -382,14 +382,16 @@ def _is_dewarped(xmp: Xmp) -> bool:
 def _from_dewarp_data(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
     """The camera by DJI's factory calibration; None without a plausible one."""
     full, is_estimate = _original_size(exif, _optical_centre(xmp, "CalibratedOpticalCenter"), width, height)
-    values = parse_dewarp_data(xmp.tags.get("DewarpData", ""))
+    # A flight refines five coefficients, so those of the same model come first.
+    name = "DewarpData" if parse_dewarp_data(xmp.tags.get("DewarpData", "")) else "DewarpDataK6"
+    values = parse_dewarp_data(xmp.tags.get(name, ""))
     if values is None or not _is_plausible_focal(values[0], exif, *full):
         return None
     fx, fy, dx, dy, *distortion = values
     centre = (full[0] - 1) / 2.0 + dx, (full[1] - 1) / 2.0 + dy
     model, coefficients = ("pinhole", ()) if _is_dewarped(xmp) else ("brown", tuple(distortion))
     camera = Camera(model, *full, fx, fy, *centre, coefficients).resize(width, height)
-    source = "DewarpData" + (_DEWARPED if _is_dewarped(xmp) else "")
+    source = name + (_DEWARPED if _is_dewarped(xmp) else "")
     return _tagged_calibration(camera, source, _FACTORY, is_size_estimated=is_estimate)
 
 

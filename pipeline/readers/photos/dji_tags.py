@@ -208,7 +208,16 @@ def read_altitude_datum(exif: Exif, xmp: Xmp) -> str:
     dialect, accuracy = makers.find_dialect(exif), read_position_accuracy(exif, xmp)
     if (dialect.names_datum or accuracy.is_rtk) and (named := _parse_vertical_crs(xmp.tags.get("Camera:VertCS", ""))):
         return named
-    return ELLIPSOIDAL if xmp.tags.get("AltitudeType", "").lower() == "rtkalt" else dialect.height_datum
+    return ELLIPSOIDAL if _has_rtk_altitude(xmp) else dialect.height_datum
+
+
+def _has_rtk_altitude(xmp: Xmp) -> bool:
+    """Drones without RTK also write AltitudeType=RtkAlt, so that needs a flag, a status or sigmas beside it."""
+    if xmp.tags.get("AltitudeType", "").lower() != "rtkalt":
+        return False
+    has_sigmas = any(positive_or_none(xmp_number(xmp, name)) for name in ("RtkStdLon", "RtkStdLat", "RtkStdHgt"))
+    has_flag = (xmp_number(xmp, "RtkFlag") or 0.0) >= RTK_SINGLE
+    return has_flag or has_sigmas or xmp.tags.get("GpsStatus", "").lower() == "rtk"
 
 
 @lru_cache(maxsize=16)
@@ -307,7 +316,7 @@ def _is_turned(shape: float, original: float) -> bool:
 def read_position_accuracy(exif: Exif, xmp: Xmp) -> PositionAccuracy:
     """RTK flag and positive sigmas of the position."""
     flag = xmp_number(xmp, "RtkFlag")
-    if flag is None and xmp.tags.get("AltitudeType", "").lower() == "rtkalt":
+    if flag is None and _has_rtk_altitude(xmp):
         flag = RTK_SINGLE
     return PositionAccuracy(
         int(flag) if flag is not None else None,

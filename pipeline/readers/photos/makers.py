@@ -100,6 +100,7 @@ _SENSORS = {
     "FC8482": Sensor(9.0, {(4032, 3024): 21, (4032, 2268): 16, (8064, 6048): 58, (8064, 4536): 43}),
     "L1D-20C": Sensor(13.2, {(5472, 3648): 56, (5472, 3078): 47}, 3 / 2),  # Mavic 2 Pro
     "FC2204": Sensor(6.17),  # Mavic 2 Zoom
+    "FC2403": Sensor(6.5),  # Mavic 2 Enterprise Dual; effective, from DroneModels
     "MAVIC2-ENTERPRISE-ADVANCED": Sensor(None, 31),
     "L2D-20C": Sensor(17.3, 16.6),  # Mavic 3
     **dict.fromkeys(("M3E", "M3M"), Sensor(17.3, global_shutter=True, focal_mm=12.29)),
@@ -150,6 +151,8 @@ _THERMAL = {
     **{model: (Sensor(7.68, None, 5 / 4, lens_mm=lens_mm),) for model, lens_mm in _THERMAL_LENSES_MM.items()},
     **dict.fromkeys(("FLIR", "XT2", "ZENMUSEXT2", "XT S", "XTS"), _ZENMUSE_XT),
 }
+# The size of the thermal photos of a model whose two sensors have one shape. Source: DroneModels.
+_ENLARGED_THERMAL = {"FC2403": (640, 480)}
 _SAME_LENS = 0.1
 # By a pattern of "make model": approximate focal length of the widest mode, as a share of the long side.
 FISHEYES = {
@@ -163,6 +166,8 @@ def find_sensor(exif: Exif, width: int, height: int) -> Sensor:
     """The sensor that took a photo; one without values if it is unknown."""
     if thermal := _find_thermal_sensor(exif, width, height):
         return thermal
+    if _ENLARGED_THERMAL.get(exif.model.strip().upper()) == (exif.pixel_size or (width, height)):
+        return Sensor()
     sensor = _SENSORS.get(exif.model.strip().upper(), Sensor())
     is_other = sensor.focal_mm and exif.focal_mm and abs(exif.focal_mm / sensor.focal_mm - 1.0) > _SAME_LENS
     return Sensor() if is_other else sensor

@@ -6,7 +6,7 @@ import io
 import logging
 import math
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any, cast
@@ -15,6 +15,8 @@ from xml.etree.ElementTree import Element, ParseError
 import exifread
 from defusedxml import DefusedXmlException
 from defusedxml.ElementTree import fromstring
+
+from pipeline.readers.photos._standard_xmp import NAMESPACES, complete_tags
 
 # exifread logs unusual tags. Without a handler, Python prints them on stderr.
 logging.getLogger("exifread").addHandler(logging.NullHandler())
@@ -59,8 +61,10 @@ class Exif:
     black_levels: tuple[float, ...] = ()  # DNG's BlackLevel, as multispectral cameras write it
 
 
-def read_exif(data: bytes, *, maker_notes: bool = True) -> Exif:
+def read_exif(data: bytes, *, maker_notes: bool = True, packets: Sequence[Xmp] = ()) -> Exif:
     """Reads the EXIF tags of an image file. exifread raises many types of exceptions for damaged tags.
+
+    A missing fact comes from the first of the XMP `packets` that has it.
 
     Source: CIPA DC-008 (EXIF 2.32); DJI MakerNotes tags 3 to 11 as ExifTool's DJI.pm names them.
     """
@@ -68,9 +72,10 @@ def read_exif(data: bytes, *, maker_notes: bool = True) -> Exif:
     # Those of other makers have no attitude.
     details = maker_notes and b"DJI" in (data[: 1 << 17] if data.startswith(b"\xff\xd8") else data)
     details &= not any(data.find(text, 0, 1 << 16) >= 0 for text in (b"[sensor_id:", b"[ae_dbg_info:"))
-    tags: Tags = exifread.process_file(_LimitedStream(data), details=details, extract_thumbnail=False)
+    tags: Tags = exifread.process_file(_LimitedStream(data), details=details, extract_thumbnail=False) if data else {}
     # TIFF files may have the EXIF tags in their main directory.
     tags = {**{name.replace("Image ", "EXIF ", 1): tag for name, tag in tags.items()}, **tags}
+    tags = complete_tags(tags, [packet.standard for packet in packets])
     latitude_ref, longitude_ref = _text(tags, "GPS GPSLatitudeRef").upper(), _text(tags, "GPS GPSLongitudeRef").upper()
     taken = _capture_time(tags)
     return Exif(
@@ -248,8 +253,7 @@ _VENDORS = (
     ("pix4d.com/1.0", "Camera:"),
 )
 _RDF_NAMESPACE = "http://www.w3.org/1999/02/22-rdf-syntax-ns#"
-_XMP_NAMESPACE = "http://ns.adobe.com/xap/1.0/"
-_MAX_BYTES, _LONGEST_NAME = 4 << 20, 100
+MOST_XMP_BYTES, _LONGEST_NAME = 4 << 20, 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,6 +264,7 @@ class Xmp:
     # "skydio:CameraOrientationNED/Yaw"; the items of a list are joined by commas.
     tags: Mapping[str, str] = field(default_factory=dict)
     creator_tool: str = ""
+    standard: Mapping[str, str] = field(default_factory=dict)  # The same of XMP's own properties: "exif:FocalLength"
 
 
 def find_xmp_packet(data: bytes) -> bytes:
@@ -274,21 +279,23 @@ def read_xmp(packet: bytes) -> Xmp:
 
     Source: ISO 16684-1 (XMP), 7: a property may be an attribute of rdf:Description or an element in it.
     """
-    if len(packet) > _MAX_BYTES:
-        raise ValueError(f"{len(packet)} bytes")
+    if len(packet) > MOST_XMP_BYTES:
+        raise ValueError(f"more than {MOST_XMP_BYTES >> 20} MiB")
     try:
         root = fromstring(packet.strip(b"\x00 \t\r\n"), forbid_dtd=True)
-    except (ParseError, DefusedXmlException, ValueError, LookupError, RecursionError) as error:
+    except DefusedXmlException as error:
+        raise ValueError("it declares a DTD or entities, which XMP does not allow") from error
+    except (ParseError, ValueError, LookupError, RecursionError) as error:
         raise ValueError(str(error) or type(error).__name__) from error
     tags: dict[str, str] = {}
-    creator = ""
+    standard: dict[str, str] = {}
     for namespace, name, text in _properties(root):
         prefix = next((prefix for part, prefix in _VENDORS if part in namespace.lower()), None)
         if prefix is not None:
             tags.setdefault(prefix + name, text.strip())
-        elif namespace == _XMP_NAMESPACE and name == "CreatorTool":
-            creator = creator or text.strip()
-    return Xmp(tags, creator)
+        elif namespace in NAMESPACES and text.strip():
+            standard.setdefault(NAMESPACES[namespace] + name, text.strip())
+    return Xmp(tags, standard.get("xmp:CreatorTool", ""), standard)
 
 
 def _properties(root: Element) -> Iterator[tuple[str, str, str]]:

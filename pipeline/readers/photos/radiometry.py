@@ -9,8 +9,9 @@ import numpy as np
 
 from pipeline.geometry.arrays import Floats
 from pipeline.readers.photos import makers
+from pipeline.readers.photos._tag_sources import collect_tags
 from pipeline.readers.photos.image_decoding import count_bits, image_format, read_tiff_xmp
-from pipeline.readers.photos.photo_tags import Exif, Xmp, find_xmp_packet, parse_numbers, read_exif, read_xmp
+from pipeline.readers.photos.photo_tags import Exif, Xmp, find_xmp_packet, parse_numbers
 
 # The ISO speed at a gain of 1.
 _BASE_ISO = 100.0
@@ -42,13 +43,11 @@ def read_radiometry(data: bytes, shape: tuple[int, ...], name: str) -> Radiometr
 
 def read_tags(data: bytes) -> tuple[Exif, Xmp]:
     """The tags of an image file, without those that are damaged."""
-    exif, xmp = Exif(), Xmp()
-    # Ingest has reported damaged tags. exifread raises many types of exceptions for them.
-    with suppress(Exception):
-        exif = read_exif(data, maker_notes=False)
+    packet = b""
+    # Ingest has reported damaged tags.
     with suppress(ValueError):
-        xmp = read_xmp(find_xmp_packet(data) or (read_tiff_xmp(data) if image_format(data) == "TIFF" else b""))
-    return exif, xmp
+        packet = find_xmp_packet(data) or (read_tiff_xmp(data) if image_format(data) == "TIFF" else b"")
+    return collect_tags(data, packet, [])
 
 
 def interpret_radiometry(exif: Exif, xmp: Xmp, shape: tuple[int, ...], name: str, bits: int = USUAL_BITS) -> Radiometry:

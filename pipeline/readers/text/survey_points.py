@@ -93,7 +93,11 @@ class Survey:
 
 def load_survey(location: str, crs: CRS | None = None) -> Survey:
     """Reads surveyed points from a path or URL. `crs` replaces the one that the file names."""
-    data = read_source(location, CONTROL_BYTES.most + 1)
+    return parse_survey(read_source(location, CONTROL_BYTES.most + 1), location, crs)
+
+
+def parse_survey(data: bytes, location: str, crs: CRS | None = None) -> Survey:
+    """As `load_survey`, from the bytes of the file."""
     check_limit(CONTROL_BYTES, len(data), location)
     text = decode_text(data)
     check_limit(CONTROL_MARKS, text.count("\n") - 2, location)

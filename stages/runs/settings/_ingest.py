@@ -19,6 +19,7 @@ from pipeline.readers.files import (
     find_logs,
     find_masks,
     find_sibling_files,
+    find_sidecars,
     find_subtitles,
     find_videos,
     list_log_files,
@@ -209,10 +210,11 @@ class IngestConfig(SourceConfig):
         return self
 
     def source_files(self) -> list[Path | str]:
-        """Photos, masks, exposure marks, logs, bags, videos, subtitles, calibration and geoid grid."""
+        """Photos, XMP files, masks, exposure marks, logs, bags, videos, subtitles, calibration and geoid grid."""
         photos = self.photo_files()
         videos = find_videos(self.videos)
         named = [*photos, *find_sibling_files(photos, MARK_SUFFIXES), *videos, *self.panel_files()]
+        named += find_sidecars(photos)
         # A mask among the photos gets another meaning if the setting names it.
         named += [*(masks := find_masks(photos, self.masks, as_list(self.photos))).files, *masks.single]
         named += list_log_files([*find_logs(self.logs), *find_logs(self.bags)])
@@ -220,8 +222,9 @@ class IngestConfig(SourceConfig):
         return [path_or_url(name) for name in named]
 
     def list_labelled_files(self) -> list[Path | str]:
-        """All but the photos, whose digests are in `frames`."""
-        photos = {*map(path_or_url, self.photo_files())}
+        """All but the photos, whose digests are in `frames`, and their XMP files."""
+        found = self.photo_files()
+        photos = {*map(path_or_url, [*found, *find_sidecars(found)])}
         return [file for file in self.source_files() if file not in photos]
 
     def photo_files(self) -> list[str]:

@@ -8,11 +8,13 @@ import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from PIL import ExifTags, Image, ImageOps
 
 from pipeline.engine.errors import InputError
 from pipeline.georeferencing.stream_extraction import select_by_spacing
 from pipeline.readers.files import find_subtitles
 from pipeline.readers.photos.video import describe_video, read_frames
+from pipeline.readers.video_recording import read_video_file
 from tests.support.files.video_files import CODECS, HEIGHT, TICKS, WIDTH, told, write_video
 
 
@@ -80,6 +82,16 @@ def test_rotation_is_told_and_not_applied(tmp_path: Path) -> None:
     path = write_video(tmp_path / "turned.mp4", ticks=TICKS[:5], rotation_deg=90)
     assert abs(describe_video(str(path))[1]["rotation_deg"]) == 90
     assert [told(png) for _, png, _ in read_frames(str(path), [0])] == [0]
+
+
+@pytest.mark.skipif(not hasattr(av.VideoStream, "set_display_rotation"), reason="this PyAV writes no rotation")
+@pytest.mark.parametrize("counter_clockwise_deg", [0, 90, 180, -90])
+def test_a_rotation_becomes_the_tag_that_turns_a_photo_alike(tmp_path: Path, counter_clockwise_deg: int) -> None:
+    path = write_video(tmp_path / "turned.mp4", ticks=TICKS[:5], rotation_deg=counter_clockwise_deg)
+    pixels = np.arange(6, dtype=np.uint8).reshape(2, 3)
+    photo = Image.fromarray(pixels)
+    photo.getexif()[ExifTags.Base.Orientation] = read_video_file(str(path))[0].orientation
+    assert np.array_equal(ImageOps.exif_transpose(photo), np.rot90(pixels, counter_clockwise_deg // 90))
 
 
 def test_what_is_no_video(tmp_path: Path, video: Path) -> None:

@@ -23,6 +23,12 @@ def project(small_flight, tmp_path):
     return folder
 
 
+def test_the_line_that_init_prints_for_a_file_makes_the_workflow_use_it(project):
+    (project / "places.csv").write_text("image,latitude,longitude,altitude\nDJI_0001.JPG,47.1,8.1,500\n")
+    line = re.search(r"to use places.csv, under \[ingest\]: (.*)", epitransfer("init", project).stderr)[1]
+    assert tomllib.loads(line) == {"logs": "places.csv"}
+
+
 def test_init_names_what_it_finds_and_replaces_nothing(project, small_flight):
     shutil.copytree(small_flight / "lidar", project / "tiles 2020")
     shutil.copy(next(small_flight.rglob("*.BIN")), project / "a.BIN")

@@ -77,7 +77,8 @@ def _find_best_halvings(tracker: Tracker, cache: Path, pair: GuidedPair, most: i
     best_halvings = 0
     best_count = 0
     for halvings in range(most + 1):
-        trial = replace(tracker, halvings=halvings, full_size=False, relief=None)
+        # A blurred photo looks alike all around each corner, and is more accurate at a size at which it does not.
+        trial = replace(tracker, halvings=halvings, full_size=False, relief=None, trusts_prediction=False)
         ref = trial.load(pair.ref, cache)
         matches = trial.match(ref, trial.load(pair.src, cache, is_ref=False))
         count = int(np.count_nonzero(matches.inlier))

@@ -78,7 +78,7 @@ def _compare_baselines(ends: Ints, links: Sequence[Link], spread: Floats, run: M
     A point that three photos see has one distance from the middle one, and each link gives it in baselines.
     """
     jobs = []
-    is_flat = np.array([link.normal for link in links]).any(axis=1)
+    is_flat = np.array([link.normal.any() for link in links])
     for sides in rows_by_group(ends.ravel()).values():
         rows = sides // 2
         pixels = [links[side // 2].src_px if side % 2 else links[side // 2].ref_px for side in sides.tolist()]

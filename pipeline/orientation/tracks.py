@@ -52,7 +52,7 @@ class NumberedFeatures:
 def find_same_features(pixels: Floats) -> Ints:
     """(n,) for the pixels (n, 2) of one photo, the first row that shows the same blob."""
     rows = np.arange(len(pixels))
-    earlier, _ = nearest_pixels(pixels, pixels, _SAME_SHARE * pixels.max(), rows)
+    earlier, _ = nearest_pixels(pixels, pixels, _SAME_SHARE * pixels.max(initial=0.0), rows)
     first = np.where(earlier >= 0, earlier, rows)
     while np.any(first[first] != first):
         first = first[first]

@@ -78,5 +78,5 @@ def _call(library: str, name: str, *arguments: object) -> None:
 
 @cache
 def _find_routine(library: str, name: str, n_arguments: int) -> Callable[..., None]:
-    address = get_cython_function_address(f"scipy.linalg.cython_{library}", name)  # type: ignore[no-untyped-call]
+    address = get_cython_function_address(f"scipy.linalg.cython_{library}", name)
     return CFUNCTYPE(None, *[c_void_p] * n_arguments)(address)

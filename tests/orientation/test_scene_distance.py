@@ -110,6 +110,9 @@ class PairContext:
         assert name == "pairs"
         self.pairs = [row for row in table.to_pylist() if row["selected"]]
 
+    def map_each(self, function, items, label):
+        return map(function, items)
+
     facts_of, record_facts = Context.facts_of, Context.record_facts
 
     def record_fact(self, key: str, value: Any) -> None:

@@ -15,6 +15,7 @@ import pyarrow.parquet as pq
 import pytest
 from pydantic import ValidationError
 
+from pipeline.engine._threads import ONE_THREAD
 from pipeline.engine.executors import Executor, ProcessExecutor, SerialExecutor
 from pipeline.engine.stage import Context
 from pipeline.engine.tables import read_table
@@ -90,6 +91,7 @@ class FakeContext:
         self.recorded[key] = json.loads(json.dumps(value, allow_nan=False))
 
     map_each = Context.map_each
+    threads = ONE_THREAD
 
     def map(
         self,

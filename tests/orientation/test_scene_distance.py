@@ -110,7 +110,7 @@ class PairContext:
         assert name == "pairs"
         self.pairs = [row for row in table.to_pylist() if row["selected"]]
 
-    def map_each(self, function, items, label):
+    def map_each(self, function, items, **_):
         return map(function, items)
 
     facts_of, record_facts = Context.facts_of, Context.record_facts

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, TextIO, TypeVar
 
 from pipeline.engine._workflow_hints import list_workflow_lines
-from pipeline.engine.terminal import fit_to_terminal, is_brief
+from pipeline.engine.terminal import BRIEF_PIPES, fit_to_pipe, fit_to_terminal, is_brief
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -23,6 +23,8 @@ Result = TypeVar("Result")
 Forecast = Callable[[float, float], float | None]
 
 INTERVAL_S = 5.0
+# A log still shows that a long stage is alive.
+_BRIEF_INTERVAL_S = 120.0
 _BAR_INTERVAL_S = 0.2
 _WATCH_INTERVAL_S = 1.0
 
@@ -148,7 +150,7 @@ class ProgressReporter:
 
             _BARS.find_console(self._console).print(Text.from_ansi(fit_to_terminal(text)), soft_wrap=True)
         else:
-            self._stream.write(f"{text}\n")
+            self._stream.write(f"{fit_to_pipe(text)}\n")
             self._stream.flush()
 
     @contextmanager
@@ -186,6 +188,10 @@ class ProgressReporter:
         if watcher := _WATCHER.get():
             watcher(describe())
             with _repeat(_WATCH_INTERVAL_S, lambda: watcher(describe())):
+                yield
+            return
+        if not self._console and BRIEF_PIPES.get():
+            with _repeat(_BRIEF_INTERVAL_S, lambda: self.print_message(_as_line(describe()))):
                 yield
             return
         if not self._console:
@@ -250,6 +256,11 @@ class _Step:
         left_s = round(elapsed_s * (self.total - done) / done, 1) if done else None
         counts = {"items": self.label, "done": done, "total": self.total}
         return counts | {"elapsed_s": round(elapsed_s, 1), "remaining_s": left_s}
+
+
+def _as_line(line: dict[str, Any]) -> str:
+    bar = _as_bar(line)
+    return ", ".join(filter(None, (bar["description"], bar["time"])))
 
 
 def _as_bar(line: dict[str, Any]) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Text for people: short, wrapped at words, and with one colour for each meaning. Files and pipes get it as it is."""
+"""Text for people: short, wrapped at words, and with one colour for each meaning. Pipes get it as it is, unless asked."""
 
 from __future__ import annotations
 
@@ -9,14 +9,18 @@ import sys
 import textwrap
 import threading
 from collections.abc import Iterable, Mapping, Sequence
+from contextvars import ContextVar
 from typing import TextIO
 
 VERBOSE = threading.Event()
 """While it is set, a terminal gets all details too."""
+BRIEF_PIPES = ContextVar("brief_pipes", default=False)
+"""Whether files and pipes get the short lines of a terminal too, without colours and bars."""
 
 MEETS_ACCEPT, FAILS_ACCEPT = "The map meets [accept].", "The map fails [accept]."
 
 _COLUMNS = 80
+_PIPE_COLUMNS = 120
 _GREEN, _YELLOW, _RED = 32, 33, 31
 _COLOURS = {
     MEETS_ACCEPT: _GREEN,
@@ -37,13 +41,18 @@ _IN_FIGURE = re.compile(r"(?<=\d) (?=[±%]|m\b)|(?<=±) ")
 
 def is_brief(stream: TextIO | None = None) -> bool:
     """Whether a person reads this stream, and has not asked for the details; default: stdout."""
-    return (stream or sys.stdout).isatty() and not VERBOSE.is_set()
+    return ((stream or sys.stdout).isatty() or BRIEF_PIPES.get()) and not VERBOSE.is_set()
 
 
 def show(text: str, stream: TextIO | None = None) -> None:
     """Prints some lines; default: on stdout."""
     stream = stream or sys.stdout
-    print(fit_to_terminal(text) if stream.isatty() else text, file=stream, flush=True)
+    print(fit_to_terminal(text) if stream.isatty() else fit_to_pipe(text), file=stream, flush=True)
+
+
+def fit_to_pipe(text: str) -> str:
+    """Wraps some lines if pipes are to be brief."""
+    return "\n".join(_wrap(line, _PIPE_COLUMNS) for line in text.split("\n")) if BRIEF_PIPES.get() else text
 
 
 def fit_to_terminal(text: str) -> str:

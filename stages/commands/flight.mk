@@ -5,7 +5,7 @@ RUN = run
 
 STAGES = ingest pair match refine depth fuse dense surface terrain classes orthophoto mesh score sensitivity report
 # Make would compare dates, but only contents and settings count. So the program is always asked, and skips what is done.
-PROCESS = epitransfer run "$(WORKFLOW)" --out "$(RUN)" --strict $(OPTIONS)
+PROCESS = epitransfer run "$(WORKFLOW)" --out "$(RUN)" --strict --brief $(OPTIONS)
 
 .PHONY: all configure $(STAGES)
 # Each stage uses all cores.

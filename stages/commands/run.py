@@ -26,7 +26,7 @@ from pipeline.engine.errors import UsageError, quote
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.terminal import VERBOSE, is_brief, show
+from pipeline.engine.terminal import BRIEF_PIPES, VERBOSE, is_brief, show
 from pipeline.engine.verdict import Judgement, gap_fields, refuse_unusable, result_fields
 from pipeline.report.accuracy_statement import describe_accuracy
 from stages.commands._summary import log_reasons, suggest_next, summarize_run
@@ -101,8 +101,12 @@ def run(
         str | None,
         typer.Option(metavar="TILES", help="LiDAR tiles to tie the map to; the blocks that are left out score it."),
     ] = None,
+    brief: Annotated[
+        bool, typer.Option("--brief", help="Give a file or a pipe the short lines of a terminal.")
+    ] = False,
 ) -> None:
     """Runs every stage that has a section in the workflow and is not up to date."""
+    BRIEF_PIPES.set(brief)
     folder = RunFolder(out)
     records, exports = run_workflow(
         folder, workflow, named_inputs(photos, logs, bags, videos, camera), parse_command_line(set_, device),

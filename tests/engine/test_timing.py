@@ -2,6 +2,7 @@
 
 import io
 import json
+from contextvars import copy_context
 from functools import partial
 from types import SimpleNamespace
 
@@ -9,6 +10,7 @@ import pytest
 
 from pipeline.engine import _threads, progress, timing
 from pipeline.engine.estimates import RunForecast, Workload, list_export_steps
+from pipeline.engine.terminal import BRIEF_PIPES
 from pipeline.engine.work import Work
 from pipeline.images import _recent_photos
 from stages.runs.registry import STAGES
@@ -133,3 +135,23 @@ def test_the_line_goes_on_between_steps(monkeypatch, tmp_path):
 def test_the_estimated_disk_holds_a_real_dense_run(photos, megapixels, measured_mb):
     load = Workload(photos, megapixels)
     assert measured_mb < load.megabytes(dense=True) <= load.chain_megabytes() < 1.5 * measured_mb
+
+
+def test_a_brief_pipe_gets_short_lines_of_words(monkeypatch, tmp_path):
+    monkeypatch.setattr(progress, "_BRIEF_INTERVAL_S", 0.001)
+    monkeypatch.setattr(progress, "INTERVAL_S", 0.001)
+    reporter = progress.ProgressReporter(stream := io.StringIO())
+
+    def work():
+        BRIEF_PIPES.set(True)
+        reporter.print_message("warning: " + "word " * 60)
+        with reporter.follow("refine", lambda *_: 600.0):
+            list(Work(reporter=reporter, scratch=tmp_path).map_each(abs, [1, 2]))
+            while "2/2" not in stream.getvalue():
+                pass
+
+    copy_context().run(work)
+    lines = stream.getvalue().splitlines()
+    assert lines[-1] == "refine: adjustment 2/2, 10 min left"
+    assert max(map(len, lines)) <= 120
+    assert not reporter.is_brief

@@ -26,9 +26,9 @@ from pathlib import Path
 from types import ModuleType, TracebackType
 from typing import Any, Protocol, Self, TypeVar
 
+from pipeline.engine import machine as this_machine
 from pipeline.engine.errors import MissingDependencyError, ResourceError, UsageError
 from pipeline.engine.extras import install_command
-from pipeline.engine.machine import usable_cores
 from pipeline.engine.versions import source_digest
 
 # Shards already use all cores, and the number of BLAS threads would change the last digits of results.
@@ -488,7 +488,7 @@ def count_local_cores(executor: Executor) -> int:
     """The cores of this machine that the main process may use while it has no shards under way."""
     if isinstance(executor, ProcessExecutor | GrowingExecutor):
         return executor.jobs
-    return usable_cores() if isinstance(executor, DaskExecutor) else 1
+    return this_machine.usable_cores() if isinstance(executor, DaskExecutor) else 1
 
 
 def local_executor(jobs: int) -> Executor:

@@ -1,4 +1,4 @@
-"""Text for people: short, wrapped at words, and with one colour for each meaning. Pipes get it as it is, unless asked."""
+"""Text for people: short, wrapped at words, and with one colour for each meaning. Pipes get it plain by default."""
 
 from __future__ import annotations
 

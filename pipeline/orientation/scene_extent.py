@@ -12,9 +12,9 @@ from pipeline.engine.facts import Json, MeasuredScene, require
 from pipeline.engine.work import Map, map_items
 from pipeline.flight import Flight, numpy_column, select
 from pipeline.geometry.arrays import Floats
-from pipeline.orientation.links import PHOTO_SHARD
 from pipeline.pairing import PairingFrames, scene_inverse_depths, two_digits
 
+_PHOTO_SHARD = 15
 # Typical height of a mapping flight, used if neither log nor photos tell it.
 ASSUMED_ABOVE_GROUND_M = 50.0
 # The photos replace a logged height that differs by the factor `_CONTRADICTION`, if their error is below `_CERTAIN`.
@@ -108,5 +108,5 @@ def pairing_frames(start: Flight, scene: SceneExtent, run: Map = map) -> Pairing
         scene.above_ground_m,
         np.array([different.index(camera) for camera in cameras.values()], np.int64),
         different,
-        np.array(map_items(run if points else map, scene_inverse_depths, seen, PHOTO_SHARD)),
+        np.array(map_items(run if points else map, scene_inverse_depths, seen, _PHOTO_SHARD)),
     )

@@ -161,7 +161,7 @@ def checkpoint_table(checkpoints: Mapping[str, Any] | None) -> ReportTable | Non
 
 def list_checkpoint_tables(run: RunData, checkpoints: Mapping[str, Any] | None) -> list[ReportTable]:
     """The statements of accuracy that the checkpoints allow, and their coordinates and errors."""
-    if (errors := checkpoint_table(checkpoints)) is None:
+    if not checkpoints or (errors := checkpoint_table(checkpoints)) is None:
         return []
     errors = _add_surveyed_places(errors, run)
     # The statements are on the whole flight, and may name points beyond an area.
@@ -169,7 +169,8 @@ def list_checkpoint_tables(run: RunData, checkpoints: Mapping[str, Any] | None) 
     if not (is_stated and (rows := state_accuracy(run.recorded, run.accept))):
         return [errors]
     statements = ReportTable("Accuracy statement (ASPRS)", (), tuple(rows), SCOPE, texts=frozenset({1}))
-    return [statements, replace(errors, note="The map minus the survey.")]
+    rmse = f"RMSE_H {checkpoints['rmse_h_m']:.3f} m, RMSE_V {checkpoints['rmse_v_m']:.3f} m"
+    return [statements, replace(errors, note=f"The map minus the survey. With the survey's error, {rmse}.")]
 
 
 def _add_surveyed_places(table: ReportTable, run: RunData) -> ReportTable:

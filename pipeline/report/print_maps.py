@@ -104,7 +104,9 @@ def write_print_map(run: RunData, layer: MapLayer, outlines: Sequence[Area], fil
     surveyed = control | checks
     names = [(name, shares(at)) for name, at in surveyed.items()] if len(surveyed) <= _MOST_NAMES else []
     if len(outlines) <= _MOST_NAMES:
-        names += [(one.name, shares(np.array(one.polygon.point_on_surface().coords[0]))) for one in outlines]
+        # A name stands above its outline, since it would hide a small one.
+        tops = [np.array([one.polygon.point_on_surface().x, one.polygon.bounds[3]]) for one in outlines]
+        names += [(one.name, np.clip(shares(top), 0.0, 1.0).tolist()) for one, top in zip(outlines, tops, strict=True)]
     return {
         "cameras": shares(run.map_frame.from_enu(shifts.lines_m).swapaxes(0, 1)) if shifts else [],
         "camera_caption": shifts.caption if shifts else "",

@@ -97,6 +97,8 @@ def _find_inputs(folder: Path) -> dict[str, list[str]]:
         typer.echo(f"{key}: {', '.join(names)}")
     for note in notes:
         say(f"note: {note}")
+    if "control_points" in named:
+        say(f"note: the control points are not used yet. To use them, remove the # before their line in {_WORKFLOW}")
     return named
 
 
@@ -105,7 +107,8 @@ def _compose_workflow(inputs: Mapping[str, list[str]]) -> Iterator[str]:
         key: f"{key} = {json.dumps(some if some[1:] else some[0], ensure_ascii=False)}" for key, some in inputs.items()
     }
     lidar = lines.pop("lidar", "")
-    control_points = lines.pop("control_points", "")
+    # Scripts add this key to the new file, and TOML allows each key once.
+    control_points = f"# {lines.pop('control_points')}" if "control_points" in lines else ""
     yield "# Each section is one stage. `epitransfer config` lists their settings."
     yield "[ingest]"
     yield from lines.values()

@@ -78,10 +78,10 @@ def test_two_folders_with_equal_names_get_the_poses_of_unique_names(small_flight
             file = lists[number // 3]
             if not file.exists():
                 file.parent.mkdir(parents=True)
-                file.write_text("image,latitude,longitude,altitude\n")
+                file.write_text("image,latitude,longitude,altitude,sigma_horizontal_m,sigma_vertical_m\n")
             shutil.copy(photo, file.with_name(f"DJI_{name}.JPG"))
             latitude, longitude, height = tagged.loc[photo.stem, ["latitude_deg", "longitude_deg", "height_m"]]
-            file.write_text(f"{file.read_text()}DJI_{name}.JPG,{latitude + 1e-5},{longitude},{height}\n")
+            file.write_text(f"{file.read_text()}DJI_{name}.JPG,{latitude + 1e-5},{longitude},{height},0.05,0.1\n")
         found.append(ingest(f"{root}_run", "--photos", tmp_path / root, *(f"--logs={file}" for file in lists)))
     assert found[1].pose_source.str.contains("ppk.csv").all()
     columns = ["latitude_deg", "longitude_deg", "height_m", "qw", "qx", "qy", "qz"]

@@ -26,10 +26,12 @@ def test_photos_that_give_no_points_lower_the_coverage(survey, tmp_path):
             tags = {key: photo.info[key] for key in ("exif", "xmp") if key in photo.info}
             blank = Image.new("RGB", photo.size, "grey")
         blank.save(file, **tags)
-    code, half = map_photos(photos, tmp_path / "half", f"--set=accept.coverage={0.9 * whole['coverage']}")
+    lenient = [f"--set={stage}.max_failed_share=1" for stage in ("pair", "match", "depth")]
+    code, half = map_photos(photos, tmp_path / "half", *lenient, f"--set=accept.coverage={0.9 * whole['coverage']}")
     assert code == 8
     assert 0.3 < half["coverage"] / whole["coverage"] < 0.8
-    assert half["with_points"] == pytest.approx(whole["with_points"], abs=0.1)
+    # This share is of the points' own outline, which shrinks with them.
+    assert half["with_points"] > whole["with_points"] - 0.1
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from pipeline.engine._threads import ONE_THREAD
 from pipeline.engine.stage import Context
 from schemas import TABLES
 from stages.ingest import run
@@ -17,6 +18,8 @@ from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
 
 class Recorder:
     """A context without a run folder."""
+
+    threads = ONE_THREAD
 
     def __init__(self) -> None:
         self.tables: dict[str, pa.Table] = {}

@@ -34,8 +34,13 @@ def test_init_names_what_it_finds_and_replaces_nothing(project, small_flight):
     shutil.copy(next(small_flight.rglob("*.BIN")), project / "a.BIN")
     shutil.copy(small_flight / "gcp_list.txt", project / "targets.txt")
     (project / "notes.txt").write_text("windy")
-    assert "not in the workflow: notes.txt" in epitransfer("init", project).stderr
-    workflow = tomllib.loads((project / "flight.toml").read_text())
+    notes = epitransfer("init", project).stderr
+    assert "not in the workflow: notes.txt" in notes
+    assert "remove the # before their line" in notes
+    file = project / "flight.toml"
+    assert tomllib.loads(file.read_text())["refine"] == {}
+    file.write_text(file.read_text().replace("# control_points", "control_points"))
+    workflow = tomllib.loads(file.read_text())
     assert workflow["ingest"] == {"photos": "photos", "logs": "a.BIN", "camera": "camera.yaml"}
     assert workflow["refine"] == {"control_points": "targets.txt"}
     assert workflow["score"] == {"lidar": "tiles 2020"}

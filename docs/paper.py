@@ -8,16 +8,13 @@ from __future__ import annotations
 import argparse
 import base64
 import io
+import shlex
 import sys
 import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 
 import epitransfer
-from matplotlib.axes import Axes
-from matplotlib.cm import ScalarMappable
-from matplotlib.colors import ListedColormap, Normalize
-from matplotlib.figure import Figure as Sheet
 from PIL import Image
 
 from docs.results import table
@@ -26,9 +23,17 @@ from pipeline.evaluation.baseline_models import BASELINES, find_model_folder
 from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.report.error_figures import sensitivity_figures
 from pipeline.report.figures import DEPTH_COLORMAP, DIVERGING_COLORMAP, Figure
-from pipeline.report.photo_figures import degeneracy_figures, overlay_rows
+from pipeline.report.photo_figures import degeneracy_figures, epipole_figures, overlay_rows
 from pipeline.report.run_data import RunData
 from stages.runs.registry import STAGES
+
+try:
+    from matplotlib.axes import Axes
+    from matplotlib.cm import ScalarMappable
+    from matplotlib.colors import ListedColormap, Normalize
+    from matplotlib.figure import Figure as Sheet
+except ModuleNotFoundError:
+    sys.exit(f"The figures need Matplotlib. To install it: {shlex.quote(sys.executable)} -m pip install matplotlib")
 
 _PANEL_INCHES = 4.2
 _CAPTION_LETTERS = 60
@@ -68,12 +73,12 @@ def _draw_curves(axes: Axes, figure: Figure) -> None:
             axes.semilogy(trace["x"], trace["y"], style, color=line["color"], label=label)
         else:
             axes.semilogy(trace["x"], trace["y"], "o", color=trace["marker"]["color"], fillstyle="none", label=label)
-    axes.set(xlabel=figure.layout["xaxis"]["title"]["text"], ylabel=figure.layout["yaxis"]["title"]["text"])
-    axes.legend(fontsize="small")
-    axes.figure.supxlabel(figure.caption, fontsize="medium")
+    axes.set(xlabel=figure.layout["xaxis"]["title"]["text"], ylabel="AbsRel")
+    axes.legend(fontsize="small", loc="upper center", bbox_to_anchor=(0.5, -0.25), ncols=2, frameon=False)
+    axes.figure.supxlabel(textwrap.fill(figure.caption, 2 * _CAPTION_LETTERS), fontsize="medium")
 
 
-def _write_sheet(file: Path, rows: Sequence[Sequence[Figure]]) -> None:
+def _write_sheet(file: Path, rows: Sequence[Sequence[Figure]], names: Sequence[str] = ()) -> None:
     if not (rows and rows[0]):
         file.unlink(missing_ok=True)
         print(f"note: this run has nothing for {file.name}", file=sys.stderr)
@@ -85,6 +90,8 @@ def _write_sheet(file: Path, rows: Sequence[Sequence[Figure]]) -> None:
             axes = sheet.add_subplot(len(rows), columns, 1 + row * columns + column, title=figure.title)
             draw = _draw_image if "images" in figure.layout else _draw_curves
             draw(axes, figure)
+            if names and column == 0:
+                axes.set_ylabel(names[row])
     sheet.savefig(file, dpi=120, bbox_inches="tight")
     print(file)
 
@@ -101,8 +108,9 @@ def write_results(run: Path) -> None:
         print(output / "table.md")
     curves = sensitivity_figures(data.sensitivity_results)
     rows_of_curves = [curves[first : first + _CURVES_PER_ROW] for first in range(0, len(curves), _CURVES_PER_ROW)]
-    _write_sheet(output / "depths.png", [row.panels for row in overlay_rows(data)])
-    _write_sheet(output / "masked_band.png", [degeneracy_figures(data)])
+    photos = overlay_rows(data, is_full=True)
+    _write_sheet(output / "depths.png", [row.panels for row in photos], [row.frame_id for row in photos])
+    _write_sheet(output / "masked_band.png", list(filter(None, (degeneracy_figures(data), epipole_figures(data)))))
     _write_sheet(output / "sensitivity.png", rows_of_curves)
 
 

@@ -177,7 +177,7 @@ def sensitivity_figures(sensitivity: Mapping[str, Any] | None) -> list[Figure]:
     found = []
     caption = (
         "Solid lines: pose with the injected error. Dotted lines: after refinement of the pair. Circles: an epipole "
-        "lies inside the image; no method finds depth near it."
+        "lies inside the image; no method finds depth near it. A take is one line of the flight."
     )
     rows = [row for row in sensitivity["curves"] if row["method"] == sensitivity["method"] and row["n"]]
     for kind in dict.fromkeys(row["kind"] for row in rows):

@@ -196,7 +196,7 @@ _DEGENERATE_COLOURS = {NEAR_EPIPOLE: (255, 221, 0), NEAR_TRIFOCAL_PLANE: (255, 6
 _KEPT = 86, 180, 233
 _MASKED = 170, 170, 170
 
-_DLT = "dlt"
+_DLT, _REFERENCE = "dlt", "Reference"
 _ROWS = ("frame_id", "method", "u", "v", "depth_m", "sigma_depth_m")
 _ERROR_SHARE = 90.0  # % of the errors lie within the colour range, so that outliers do not stretch it
 
@@ -219,12 +219,19 @@ class _FrameDepths:
         error = 100.0 * (depth / reference - 1.0)
         return _FrameDepths(numpy_columns(table, ("u", "v"))[order], depth[order], error[order])
 
+    def to_reference(self) -> _FrameDepths:
+        """The depths of the reference at the same pixels."""
+        return _FrameDepths(self.pixels, self.depth_m / (1.0 + self.error_percent / 100.0), np.zeros(len(self.pixels)))
+
 
 _NO_DEPTHS = _FrameDepths(np.empty((0, 2)), np.empty(0), np.empty(0))
 
 
-def overlay_rows(run: RunData) -> list[OverlayRow]:
-    """Some frames with the depths of every method, and the errors of the published method and of triangulation."""
+def overlay_rows(run: RunData, *, is_full: bool = False) -> list[OverlayRow]:
+    """Some frames with the depths of every method, and the errors of the published method and of triangulation.
+
+    A full row also has the reference, and the errors of all methods.
+    """
     chosen = select_frames(run)
     if not chosen:
         return []
@@ -239,12 +246,15 @@ def overlay_rows(run: RunData) -> list[OverlayRow]:
         {name for of_frame in shown.values() for name in of_frame},
         key=lambda name: (name != published, name != _DLT, name.startswith(published), name),
     )
-    judged = [name for name in methods if name in (published, _DLT) and any(name in one for one in scored.values())]
+    wanted = methods if is_full else (published, _DLT)
+    judged = [name for name in methods if name in wanted and any(name in one for one in scored.values())]
     width_px = min(max(_PAGE_PX / (1 + len(methods) + len(judged)), _NARROWEST_PX), _WIDEST_PX)
     found = []
     for frame_id, why in chosen.items():
         dots = {name: shown[frame_id].get(name, _NO_DEPTHS) for name in methods}
         errors = {name: scored.get(frame_id, {}).get(name, _NO_DEPTHS) for name in judged}
+        if is_full and published in errors:
+            dots[_REFERENCE] = errors[published].to_reference()
         found.append(OverlayRow(frame_id, why, _panels(run, frame_id, dots, errors, width_px)))
     return found
 
@@ -295,24 +305,53 @@ def degeneracy_figures(run: RunData) -> list[Figure]:
                 scores[file, pair_id] = scores.get((file, pair_id), 0) + min(count, kept)
     if not scores:
         return []
-    file, pair_id = max(scores, key=scores.__getitem__)
+    return _draw_masked(run, *max(scores, key=scores.__getitem__))
+
+
+def epipole_figures(run: RunData) -> list[Figure]:
+    """The same for the pair with the most depths among those whose epipole lies in the photo."""
+    kept = {
+        (file, pair_id): count
+        for file, counts in run.depth_counts.items()
+        for (frame_id, pair_id, method, reason), count in counts.items()
+        if method == run.published_method and not reason and _find_epipole(run, frame_id, pair_id) is not None
+    }
+    return _draw_masked(run, *max(kept, key=kept.__getitem__)) if kept else []
+
+
+def _draw_masked(run: RunData, file: Path, pair_id: str) -> list[Figure]:
     depths = read_table(file, "depths")
     depths = depths.filter(pc.equal(depths["pair_id"], pair_id))
     frame_id = depths["frame_id"][0].as_py()
     full = run.flight.cameras[frame_id].width, run.flight.cameras[frame_id].height
     ground = darkened_photo(_read_small_photo(run, frame_id), full)
+    epipole_px = _find_epipole(run, frame_id, pair_id)
+    about_epipole = "The epipole is beyond the photo." if epipole_px is None else "White cross: the epipole."
     figures = []
     for method, rows in rows_by_value(depths, "method").items():
         reasons = numpy_column(depths, "reason")[rows]
         colours = np.array([_DEGENERATE_COLOURS.get(one, _MASKED if one else _KEPT) for one in reasons], np.uint8)
         picture = draw_dots(ground, full, numpy_columns(depths, ("u", "v"))[rows], colours)
+        if epipole_px is not None:
+            column, row = (epipole_px * picture.shape[1] / full[0]).astype(int).tolist()
+            cv2.drawMarker(picture, (column, row), (255, 255, 255), cv2.MARKER_CROSS, thickness=2)
         caption = (
             f"{pair_id}. Blue: {np.sum(reasons == '')} kept. Yellow: {np.sum(reasons == NEAR_EPIPOLE)} {NEAR_EPIPOLE}. "
-            f"Red: {np.sum(reasons == NEAR_TRIFOCAL_PLANE)} {NEAR_TRIFOCAL_PLANE}. Grey: masked for other reasons."
+            f"Red: {np.sum(reasons == NEAR_TRIFOCAL_PLANE)} {NEAR_TRIFOCAL_PLANE}. Grey: masked for other reasons. "
+            f"{about_epipole}"
         )
         title = f"Masked by {method_label(method)}"
         figures.append(image_panel(f"masked-{method}", title, caption, picture, full, _WIDEST_PX))
     return figures
+
+
+def _find_epipole(run: RunData, frame_id: str, pair_id: str) -> Floats | None:
+    """Its pixel in the photo as taken; None if it lies beyond it."""
+    pair = run.pairs.filter(pc.equal(run.pairs["pair_id"], pair_id))
+    u, v = numpy_columns(pair, ("epipole_u", "epipole_v"))[0]
+    camera = run.flight.cameras[frame_id]
+    pixel = camera.project(np.linalg.solve(camera.calibration_matrix, [u, v, 1.0]))
+    return pixel if ((pixel >= 0.0) & (pixel < (camera.width, camera.height))).all() else None
 
 
 def _read_small_photo(run: RunData, frame_id: str) -> Bytes | None:

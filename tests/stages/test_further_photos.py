@@ -7,6 +7,9 @@ import pandas as pd
 import pytest
 import rasterio
 
+from pipeline.flight import camera_poses_from_table
+from pipeline.report.photo_figures import _find_epipole
+from pipeline.report.run_data import RunData
 from tests.support.flights import copied, epitransfer, run_flight
 from tests.support.real_data import PROJECT
 from tests.support.truth.flight_truth import facts
@@ -60,3 +63,14 @@ def test_the_papers_protocol_gives_its_table_and_figures(small_flight, tmp_path)
     write_results(run)
     assert "fixed lateral view" in (run / "paper" / "table.md").read_text("utf-8")
     assert {file.stem for file in (run / "paper").glob("*.png")} == {"depths", "masked_band", "sensitivity"}
+
+    # The epipole is the image of the other camera.
+    data = RunData({name: run / f"{name}.parquet" for name in ("frames", "refined_cameras", "poses", "pairs")}, {})
+    poses, drawn = camera_poses_from_table(data.poses), []
+    for pair in pairs.itertuples():
+        ref, src = poses[pair.ref_frame_id], poses[pair.src_frame_id]
+        towards = ref.rotation.T @ (src.centre - ref.centre)
+        if (pixel := _find_epipole(data, pair.ref_frame_id, pair.pair_id)) is not None:
+            drawn.append(pixel - data.flight.cameras[pair.ref_frame_id].project(towards / towards[2]))
+    assert drawn
+    assert abs(np.array(drawn)).max() < 1.0

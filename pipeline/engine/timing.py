@@ -107,7 +107,9 @@ class ShardClock:
         """
         shards_s = []
         reused_s = []
-        jobs, inputs, results = _Sending(), _Sending(), _Sending()
+        jobs = _Sending()
+        inputs = _Sending()
+        results = _Sending()
         try:
             for result, seconds in self._add_waits(run(self._add_waits(shards, -1.0, inputs)), 1.0, results):
                 shards_s.append(seconds)

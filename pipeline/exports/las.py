@@ -81,7 +81,8 @@ def write_las(
     plain: bool = False,
 ) -> None:
     """Writes a dataset as LAS or LAZ; a `plain` one has no extra bytes. Workers make and compress its chunks."""
-    header, chunks = _header(points, plain=plain), list[tuple[int, int]]()
+    header = _header(points, plain=plain)
+    chunks: list[tuple[int, int]] = []
     header.vlrs.extend(_own_records(points, verdict))
     header.partial_reset()
     coding = lazrs.LazVlr.new_for_compression(header.point_format.id, header.point_format.num_extra_bytes, True)

@@ -192,7 +192,8 @@ def _find_given(survey: Survey, site: PosedMap) -> tuple[Sequence[_Given], set[G
     given: list[dict[str, Floats]] = [{} for _ in survey.points]
     used = set()
     for mark in survey.marks:
-        frames, pixel = site.names.find_frames(mark.image, survey.where), np.array([mark.u_px, mark.v_px])
+        frames = site.names.find_frames(mark.image, survey.where)
+        pixel = np.array([mark.u_px, mark.v_px])
         photo = photos.get(frames[0]) if len(frames) == 1 else None
         is_new = photo is not None and photo.frame_id not in given[mark.point_index]
         if photo and is_new and photo.camera.contains(pixel) and np.isfinite(photo.direction(pixel)).all():

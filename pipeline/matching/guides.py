@@ -61,7 +61,8 @@ def guide_pairs(
         ref, src = images[pair.ref], images[pair.src]
         if start.first_poses and not parts.connected(pair.ref, pair.src):
             # Each part is placed on its own, and may be turned by tens of degrees against the log and the others.
-            ref, src = replace(ref, pose=start.priors[pair.ref]), replace(src, pose=start.priors[pair.src])
+            ref = replace(ref, pose=start.priors[pair.ref])
+            src = replace(src, pose=start.priors[pair.src])
         one, other = ref.pose_near(ref), src.pose_near(ref)
         height_m = 0.0 if ground_m is None or pair.ref in points else max(0.0, one.centre[2] - ground_m)
         centre, baseline = _round_size((0.0, 0.0, height_m), _COARSE_STEPS), other.centre - one.centre

@@ -351,7 +351,7 @@ def _find_epipole(run: RunData, frame_id: str, pair_id: str) -> Floats | None:
     u, v = numpy_columns(pair, ("epipole_u", "epipole_v"))[0]
     camera = run.flight.cameras[frame_id]
     pixel = camera.project(np.linalg.solve(camera.calibration_matrix, [u, v, 1.0]))
-    return pixel if ((pixel >= 0.0) & (pixel < (camera.width, camera.height))).all() else None
+    return pixel if camera.contains(pixel) else None
 
 
 def _read_small_photo(run: RunData, frame_id: str) -> Bytes | None:

@@ -54,7 +54,8 @@ _SETTINGS = {
     Reason.CONTROL: ("refine", "control_points"),
     Reason.LENGTHS: ("refine", "distances"),
 }
-_SINGLE_FILES = ("camera", "control_points", "area")
+SINGLE_INPUTS = ("camera", "control_points")
+_SINGLE_FILES = (*SINGLE_INPUTS, "area")
 # These need a step before a setting takes them.
 _WITH_ADVICE = (Reason.SURVEY, Reason.GNSS)
 # What a file is, if no setting takes it.
@@ -104,7 +105,7 @@ def find_inputs(folder: Path) -> tuple[dict[str, list[str]], dict[str, list[Path
     found = defaultdict(list)
     for path in _list_files(folder) if folder.is_dir() else ():
         found[_find_key(path)].append(path.relative_to(folder))
-    for key in ("camera", "control_points"):
+    for key in SINGLE_INPUTS:
         if len(found[key]) > 1:
             found[_OTHER] += found.pop(key)
     found["lidar"] = found["lidar"] or found.pop(_RASTER, [])

@@ -17,7 +17,7 @@ from pipeline.engine._workflow_hints import format_workflow_line, format_workflo
 from pipeline.engine.errors import InputError, quote
 from pipeline.engine.progress import say
 from pipeline.readers.files import IMAGE_SUFFIXES, RASTER_SUFFIXES, TILE_SUFFIXES, as_list, find_files, is_url
-from stages.commands._folder_inputs import SECTION_OF_INPUT, find_flight_inputs, find_inputs
+from stages.commands._folder_inputs import SECTION_OF_INPUT, SINGLE_INPUTS, find_flight_inputs, find_inputs
 from stages.runs.workflow import resolve_workflow
 
 _WORKFLOW, _MAKEFILE = "flight.toml", "Makefile"
@@ -73,9 +73,7 @@ def _list_new_lines(workflow: Path) -> Iterator[str]:
         new = [path for path in paths if _list_files([path], _SUFFIXES.get(key, ("",))) - known]
         if new:
             kept = [
-                old
-                for old in named[key]
-                if key not in ("camera", "control_points") and not any(map(Path(old).is_relative_to, new))
+                old for old in named[key] if key not in SINGLE_INPUTS and not any(map(Path(old).is_relative_to, new))
             ]
             yield format_workflow_line(
                 workflow, SECTION_OF_INPUT[key], key, format_workflow_paths(workflow, kept + new)

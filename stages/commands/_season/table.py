@@ -129,7 +129,8 @@ def write_table(season: Season, flights: Sequence[SeasonFlight]) -> Path:
     writer.writerows(map(_format_cell, asdict(flight).values()) for flight in flights)
     content = text.getvalue().encode(errors="backslashreplace")
     # Copies tell our table from the user's. With two of them, a kill between the steps does no harm.
-    last, coming = season.runs / ".flights.csv", season.runs / ".flights.next.csv"
+    last = season.runs / ".flights.csv"
+    coming = season.runs / ".flights.next.csv"
     own = [copy.read_bytes() for copy in (last, coming) if copy.is_file()]
     path = season.root / "flights.csv"
     for number in count(2):

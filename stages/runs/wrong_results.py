@@ -35,7 +35,7 @@ RELEASES = {
     "0.4.0": Release("0.4.0", {"ingest": 27, "refine": 29, "fuse": 25, "score": 19}),
     "0.5.0": Release("0.5.0", {"ingest": 28, "refine": 32, "fuse": 27, "score": 22}),
     "0.6.0": Release("0.6.0", {"ingest": 30, "refine": 34, "fuse": 29, "score": 23}),
-    "unreleased": Release("0.6.0 with later changes", {"ingest": 31, "refine": 35, "fuse": 31, "score": 24}),
+    "0.7.0": Release("0.7.0", {"ingest": 31, "refine": 35, "fuse": 31, "score": 24}),
 }
 
 
@@ -93,22 +93,22 @@ WRONG_RESULTS = (
         "that passed limits of `[accept]`",
         "**A measurement of a corner, or a rough one, could pass a map with three times the allowed error.** A lost "
         "strip did not lower the coverage",
-        "unreleased", "fuse", RunTraits.has_limits,
+        "0.7.0", "fuse", RunTraits.has_limits,
     ),
     WrongResult(
         "in parts that no photo joins",
         "**They stated the scale and the tilt of one rigid map,** which could be many times too accurate",
-        "unreleased", "refine", RunTraits.has_parts,
+        "0.7.0", "refine", RunTraits.has_parts,
     ),
     WrongResult(
         "from DJI photos with `AltitudeType=RtkAlt`, but without RTK",
         "**Their heights counted as ellipsoidal, and were off by the height of the geoid,** often 30 m",
-        "unreleased", "ingest", RunTraits.has_ellipsoidal_tags,
+        "0.7.0", "ingest", RunTraits.has_ellipsoidal_tags,
     ),
     WrongResult(
         "without positions, with a flying height and no focal length",
         "**The focal length could be half the true one,** because the model had no unit yet",
-        "unreleased", "ingest", RunTraits.is_free_network,
+        "0.7.0", "ingest", RunTraits.is_free_network,
     ),
     WrongResult(
         "oblique, with positions but without attitudes",

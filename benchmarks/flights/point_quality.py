@@ -1,8 +1,8 @@
 """Does `quality` mark the wrong sparse points, and only those? Compares each point with the true depth of its pixel.
 
 `town` has nine rendered photos that look down. `line` is the paper's flight through the same town: 20 degrees down,
-and a photo every 5 m. An error is gross beyond the share of the depth in `limit`. At an outline, the truth of a
-neighbouring pixel counts too. "caught" is the share of the gross errors that have quality 4, and "marked" that of the
+and a photo every 5 m. A point is wrong beyond the share of the depth in `limit`. At an outline, the truth of a
+neighbouring pixel counts too. "caught" is the share of the wrong points that have quality 4, and "marked" that of the
 right points. The limits of the grades were set on kitti, art and line.
 """
 
@@ -39,13 +39,13 @@ _LINE = {
     for k in range(_PATH.leg.count(FORWARD))
 }
 _RENDERED = {"town": POSES, "line": _LINE}
-GROSS_ERRORS = {"kitti": 0.1, "art": 0.01, "line": 0.05, "ddad": 0.1, "ddad_side": 0.1, "euroc": 0.1, "town": 0.01}
+WRONG_BEYOND = {"kitti": 0.1, "art": 0.01, "line": 0.05, "ddad": 0.1, "ddad_side": 0.1, "euroc": 0.1, "town": 0.01}
 _UNITS_PER_M = {"euroc": euroc_scan.UNITS_PER_M, "art": 1e4}
 _AROUND_PX = np.array([*product((-1, 0, 1), repeat=2)])
 _RANGE_M = 90.0
 # A wall or pole is visible if two photos show it in so many pixels, at a quarter of their size.
 _VISIBLE_PX = 10
-_COLUMNS = {"set": 10, "limit": 0, "compared": 0, "gross": 0, "in 1": 6, "in 2": 6, "in 3": 6, "in 4": 6} | {
+_COLUMNS = {"set": 10, "limit": 0, "compared": 0, "wrong": 0, "in 1": 6, "in 2": 6, "in 3": 6, "in 4": 6} | {
     "in 1 to 3": 0, "caught": 0, "marked": 0,
 }  # fmt: skip
 
@@ -106,10 +106,10 @@ def compare_points(name: str, run: Path) -> pd.DataFrame:
 
 def _judge(name: str, points: pd.DataFrame) -> dict[str, str]:
     points = points[points.error.notna()]
-    gross, marked = points.error > GROSS_ERRORS[name], points.quality == 4
-    shares = {f"in {quality}": gross[points.quality == quality].mean() for quality in (1, 2, 3, 4)}
-    shares |= {"in 1 to 3": gross[~marked].mean(), "caught": marked[gross].mean(), "marked": marked[~gross].mean()}
-    cells = {"set": name, "limit": f"{GROSS_ERRORS[name]:.0%}", "compared": str(len(points)), "gross": str(gross.sum())}
+    wrong, marked = points.error > WRONG_BEYOND[name], points.quality == 4
+    shares = {f"in {quality}": wrong[points.quality == quality].mean() for quality in (1, 2, 3, 4)}
+    shares |= {"in 1 to 3": wrong[~marked].mean(), "caught": marked[wrong].mean(), "marked": marked[~wrong].mean()}
+    cells = {"set": name, "limit": f"{WRONG_BEYOND[name]:.0%}", "compared": str(len(points)), "wrong": str(wrong.sum())}
     return cells | {key: f"{share:.2%}" for key, share in shares.items() if np.isfinite(share)}
 
 
@@ -131,7 +131,7 @@ def _describe_uprights(poses: Mapping[str, CameraPose], confirmed: pd.DataFrame)
         photos.update(one for one, pixels in _count_uprights(pose, rays).items() if pixels >= _VISIBLE_PX)
         own = confirmed[confirmed.frame_id == frame]
         to_points = (own[["x", "y", "z"]].to_numpy() - pose.centre) @ pose.rotation
-        is_on_it = np.abs(SITE.cast(pose.centre, to_points @ pose.rotation.T).distance - 1.0) < GROSS_ERRORS["town"]
+        is_on_it = np.abs(SITE.cast(pose.centre, to_points @ pose.rotation.T).distance - 1.0) < WRONG_BEYOND["town"]
         measured.update(_count_uprights(pose, to_points[is_on_it]))
     visible = {one for one, count in photos.items() if count >= 2}
     seen, missed = (Counter(kind for kind, _, _ in some) for some in (visible, visible - measured))
@@ -141,7 +141,7 @@ def _describe_uprights(poses: Mapping[str, CameraPose], confirmed: pd.DataFrame)
 def main() -> None:
     """Brings the runs up to date, and prints their rows."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", nargs="+", choices=[*GROSS_ERRORS], default=[*GROSS_ERRORS])
+    parser.add_argument("--only", nargs="+", choices=[*WRONG_BEYOND], default=[*WRONG_BEYOND])
     add_run_options(parser, "runs/quality")
     options = parser.parse_args()
     print_heading(_COLUMNS)

@@ -151,7 +151,7 @@ def _measure_town(_: str, options: DenseOptions, folder: Path) -> Figures:
         dense_town.render(folder)
     exact = [word for setting in dense_town.EXACT for word in ("--set", setting)]
     run, _cpu_s = _run_dense((*_name_inputs(folder / "photos", folder), *exact), 800, options, folder)
-    shares = {f"gross, {kind}": row[1] for kind, row in dense_town.score_maps(run).items()}
+    shares = {f"wrong, {kind}": row[1] for kind, row in dense_town.score_maps(run).items()}
     return {f"{name} %": 100.0 * share for name, share in (shares | dense_town.score_points(run)).items()}
 
 
@@ -204,7 +204,7 @@ _SUBURB, _PLANTS = "rendered suburb", ["m² of plants with a point", "points ove
 _AREAS = [f"delivery_area_{number}{side}" for number in (1, 2, 3) for side in "ls"]
 _BAD, _OFF = ["bad %"], ["points over 10 % off %"]
 _WOODS = "`brighton`, half of `weedon`"
-_EDGES, _SIDES = "`art`, the town, 7 pairs", ["gross, roof's side %", "gross, ground's side %"]
+_EDGES, _SIDES = "`art`, the town, 7 pairs", ["wrong, roof's side %", "wrong, ground's side %"]
 _STREET = "10 photos of `lund`"
 _SURVEY, _OVERLAP = "rendered survey of 85/75 %", "`sheffield`, 60 photos of `seneca`, rendered surveys"
 _SAVED = {_SURVEY: ["CPU s", "walls with a point %", "poles with a point %"]}
@@ -231,7 +231,7 @@ SUITE = Suite(
         "finished_maps": Evidence(_OVERLAP, _SAVED),
         "rough_maps": Evidence(_OVERLAP, _SAVED),
         "frame_cost": Evidence(_OVERLAP, _SAVED),
-        "whole_share": Evidence("the town, `chia`", {_TOWN: ["poles with a point %", "gross, all %"]}),
+        "whole_share": Evidence("the town, `chia`", {_TOWN: ["poles with a point %", "wrong, all %"]}),
         "main_plane": Evidence(f"{_HALF}, `kitti`", {_KITTI: ["AbsRel", "thousand points"], _ETH3D: _BAD}),
         "range_margin": Evidence("not recorded", {_ETH3D: _BAD}),
         "infinity_range": Evidence("not recorded", {_CLOUDS: ["sky with a depth %"]}),
@@ -245,8 +245,8 @@ SUITE = Suite(
         "checked_sigma": Evidence("not recorded", {_KITTI: _OFF}),
         "smallest_patch": Evidence("not recorded", {_KITTI: _OFF}),
         "smallest_pair_patch": Evidence("not recorded", {_KITTI: _OFF}),
-        "stray_points": Evidence("not recorded", {_TOWN: ["gross points %"]}),
-        "grazing_sine": Evidence("the town, `chia`", {_TOWN: ["poles with a point %", "gross points %"]}),
+        "stray_points": Evidence("not recorded", {_TOWN: ["wrong points %"]}),
+        "grazing_sine": Evidence("the town, `chia`", {_TOWN: ["poles with a point %", "wrong points %"]}),
         "foreshortening": Evidence("the town, `chia`", {_TOWN: ["walls with a point %"]}),
         "match_sigma_px": Evidence("not recorded", {_KITTI: ["AbsRel"]}),
         "guess_growth": Evidence("not recorded", {_PLAIN: ["in two sigma %"]}),
@@ -258,10 +258,10 @@ SUITE = Suite(
         "edge_search": Evidence(_EDGES, {_TOWN: _SIDES, _MIDDLEBURY: _BAD}),
         "snap_radius_px": Evidence(_EDGES, {_TOWN: _SIDES, _MIDDLEBURY: _BAD}),
         "far_px": Evidence("not recorded", {_KITTI: ["AbsRel"]}),
-        "hidden_gap_px": Evidence("the town, `kitti`", {_TOWN: ["gross, walls %"]}),
+        "hidden_gap_px": Evidence("the town, `kitti`", {_TOWN: ["wrong, walls %"]}),
         "largest_sigma": Evidence("not recorded", {_KITTI: ["AbsRel"]}),
         "foliage": Evidence(
-            _WOODS, {_SUBURB: _PLANTS, _KITTI: [*_OFF, "AbsRel"], _TOWN: ["gross points %", "gross, all %"]}
+            _WOODS, {_SUBURB: _PLANTS, _KITTI: [*_OFF, "AbsRel"], _TOWN: ["wrong points %", "wrong, all %"]}
         ),
         "foliage_sigma": Evidence(_WOODS, {_SUBURB: _PLANTS}),
         "foliage_patch": Evidence(_WOODS, {_SUBURB: _PLANTS}),

@@ -2,8 +2,8 @@
 
 usage: python -m benchmarks.simulated.dense_town FOLDER [KEY=VALUE ...]
 
-Nine photos look down on the example's site. They are rendered once, into FOLDER. The settings go to `dense`. A gross
-error is one of more than 1 %. The roof's side of an edge is three pixels wide. A wall or pole has a point if one
+Nine photos look down on the example's site. They are rendered once, into FOLDER. The settings go to `dense`. A depth
+is wrong if it is off by over 1 %. The roof's side of an edge is three pixels wide. A wall or pole has a point if one
 lies within 25 cm. Needs Linux.
 """
 
@@ -35,7 +35,7 @@ from pipeline.stereo.depth_files import depth_map_path, read_depth_map
 PROGRAM = (sys.executable, "-c", "from stages.commands.app import main; main()")
 EXACT = ("ingest.pose_sigma_m=0.001", "ingest.pose_sigma_deg=0.001", "refine.mode=none")
 SITE, CAMERA = Site.from_seed(3), Camera("pinhole", 1600, 1200, 1120.0, 1120.0, 799.5, 599.5)
-GROSS, NEAR_M = 0.01, 0.25
+WRONG_BEYOND, NEAR_M = 0.01, 0.25
 _TURNS = Rotation.from_rotvec(np.random.default_rng(0).normal(0.0, 0.03, (9, 3))).as_matrix()
 POSES = {
     f"{k}": CameraPose(_TURNS[k] @ np.diag([1.0, -1.0, -1.0]), np.array([*enu_from_flight_axes(np.array(at)), 55.0]))
@@ -86,7 +86,7 @@ def samples_seen_twice(poses: Mapping[str, CameraPose], camera: Camera) -> dict[
 
 
 def score_maps(run: Path) -> dict[str, tuple[float, float, float, float]]:
-    """By kind of pixel in three maps: the shares filled and grossly wrong, the median error, the share in two sigma."""
+    """By kind of pixel in three maps: the shares filled and wrong, the median error, the share in two sigma."""
     maps = {name: read_depth_map(depth_map_path(run / "dense" / "depth", name)) for name in ("1", "4", "8")}
     truths = [true_map(name, depth.shape) for name, (depth, _) in maps.items()]
     truth = {kind: np.stack([kinds[kind] for kinds in truths]) for kind in truths[0]}
@@ -95,26 +95,26 @@ def score_maps(run: Path) -> dict[str, tuple[float, float, float, float]]:
     for kind, pixels in truth.items():
         known = pixels & np.isfinite(depth)
         share, honest = (error / depth)[known], (error <= 2.0 * sigma)[known]
-        rows[kind] = known.sum() / pixels.sum(), np.mean(share > GROSS), np.median(share), honest.mean()
+        rows[kind] = known.sum() / pixels.sum(), np.mean(share > WRONG_BEYOND), np.median(share), honest.mean()
     return rows
 
 
 def score_points(run: Path, poses: Mapping[str, CameraPose] = POSES, camera: Camera = CAMERA) -> dict[str, float]:
-    """The shares of walls and of poles that have a point nearby, and that of the points with a gross error."""
+    """The shares of walls and of poles that have a point nearby, and that of the wrong points."""
     table = pa.concat_tables(PointDataset(run / "dense" / "points").tables())
     points, frames = coordinates(table), np.array(table["frame_id"].to_pylist())
     tree = cKDTree(points, balanced_tree=False)
     samples = samples_seen_twice(poses, camera)
     shares = {f"{kind} with a point": np.mean(tree.query(on)[0] < NEAR_M) for kind, on in samples.items()}
     hits = [SITE.cast(pose.centre, points[frames == name] - pose.centre).distance for name, pose in poses.items()]
-    return shares | {"gross points": np.mean(np.abs(np.concatenate(hits) - 1.0) > GROSS)}
+    return shares | {"wrong points": np.mean(np.abs(np.concatenate(hits) - 1.0) > WRONG_BEYOND)}
 
 
 def print_scores(run: Path) -> None:
     """Errors of three maps, and the completeness of the points."""
-    print(f"{'':14}{'filled':>8}{'gross':>8}{'median':>8}{'2 sigma':>8}")
-    for kind, (filled, gross, median, honest) in score_maps(run).items():
-        print(f"{kind:14}{filled:8.1%}{gross:8.2%}{median:8.4%}{honest:8.1%}")
+    print(f"{'':14}{'filled':>8}{'wrong':>8}{'median':>8}{'2 sigma':>8}")
+    for kind, (filled, wrong, median, honest) in score_maps(run).items():
+        print(f"{kind:14}{filled:8.1%}{wrong:8.2%}{median:8.4%}{honest:8.1%}")
     for kind, share in score_points(run).items():
         print(f"{kind}: {share:.2%}")
 

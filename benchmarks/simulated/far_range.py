@@ -2,7 +2,7 @@
 
 usage: python -m benchmarks.simulated.far_range OUT
 
-The photos are rendered. Only points of quality 1 to 3 count, and an error is gross beyond 10 % of the depth.
+The photos are rendered. Only points of quality 1 to 3 count, and a point is wrong beyond 10 % of the depth.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _HEIGHTS_M = (10, 15, 30, 60)
 _PHOTOS = 8
 _RANGES_M = (0, 30, 60, 90, 150, 1000)
 _CAMERA = CAMERA.resize(1000, 750)
-_GROSS = 0.1
+_WRONG_BEYOND = 0.1
 
 
 def _fly(height_m: float) -> dict[str, CameraPose]:
@@ -50,11 +50,12 @@ def _map_line(height_m: float, folder: Path) -> pd.DataFrame:
 
 
 def main() -> None:
-    """Prints the number of points, their median error and their gross share, for each height and range."""
+    """Prints the number of points, their median error and the share of wrong ones, for each height and range."""
     for height_m in _HEIGHTS_M:
         points = _map_line(height_m, Path(sys.argv[1]) / str(height_m))
         for span, errors in points.error.groupby(pd.cut(points.range_m, _RANGES_M), observed=True):
-            print(f"{height_m} m high, {span} m: {len(errors)}, {errors.median():.2%}, {(errors > _GROSS).mean():.1%}")
+            wrong_share = (errors > _WRONG_BEYOND).mean()
+            print(f"{height_m} m high, {span} m: {len(errors)}, {errors.median():.2%}, {wrong_share:.1%}")
 
 
 if __name__ == "__main__":

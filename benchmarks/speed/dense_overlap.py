@@ -3,7 +3,7 @@
 usage: python -m benchmarks.speed.dense_overlap FOLDER [KEY=VALUE ...]
 
 Two surveys with exact poses cover the same rectangle of the rendered town, with photos of 800 x 600. They are rendered
-once, into FOLDER, and take turns. The settings go to `dense`. A gross error is one of more than 1 %. Needs Linux.
+once, into FOLDER, and take turns. The settings go to `dense`. A depth is wrong beyond 1 %. Needs Linux.
 """
 
 from __future__ import annotations
@@ -58,10 +58,10 @@ def print_errors(run: Path, poses: dict[str, CameraPose]) -> None:
     for kind, pixels in (("all", is_known), ("own", is_known & (is_drawn == 0)), ("drawn", is_known & (is_drawn > 0))):
         if pixels.any():
             share, sigmas = (error_m / truth_m)[pixels], (error_m / sigma_m)[pixels]
-            is_gross = share > dense_town.GROSS
+            is_wrong = share > dense_town.WRONG_BEYOND
             print(
                 f"  {kind}: {pixels.mean():.1%} of the pixels; median error {np.median(share):.4%}; "
-                f"gross {is_gross.mean():.2%}, of these {np.mean(sigmas[is_gross] < 2.0):.0%} within two sigma; "
+                f"wrong {is_wrong.mean():.2%}, of these {np.mean(sigmas[is_wrong] < 2.0):.0%} within two sigma; "
                 f"within one sigma {np.mean(sigmas < 1.0):.1%}, within two {np.mean(sigmas < 2.0):.1%}"
             )
 

@@ -164,7 +164,7 @@ def _describe_reference(facts: RunFacts) -> Iterator[AccuracyNote]:
         text = f"In blocks that did not place the map, it is {format_metres(fit.check_rmse_m)} from the reference."
         yield AccuracyNote("Checks", text)
     if score.registration and (share := score.registration.outlier_share):
-        text = f"The figures leave out {_percent(share)} of the heights there: walls, changes or gross errors."
+        text = f"The figures leave out {_percent(share)} of the heights there: walls, changes or wrong points."
         yield AccuracyNote("Outliers", text, is_detail=share < _NOTABLE_OUTLIERS)
     if score.registration and score.registration.is_steep:
         yield AccuracyNote("Checks", "The ground is too steep to compare heights, so tilt and shape are not measured.")

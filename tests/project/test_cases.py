@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from pipeline.engine.executors import _THREAD_COUNT_VARIABLES
-from tests.support.cases import WAITING, judge_check, list_checks, run_check
+from tests.support.cases import judge_check, list_checks, read_waiting, run_check
 from tests.support.real_data import shared_folder
 from tests.support.servers.fork_server import forked_commands
 
@@ -30,7 +30,7 @@ def programs():
 @pytest.mark.parametrize("name", CHECKS)
 def test_case(name, programs):
     code, output = run_check(CHECKS[name], programs)
-    judge_check(name, code, output, WAITING.read_text("utf-8").splitlines())
+    judge_check(name, code, output, read_waiting())
 
 
 @pytest.mark.landing

@@ -22,6 +22,12 @@ def list_checks(folder):
     return checks
 
 
+def read_waiting(path=WAITING):
+    """The checks that may fail, each with the known limit that it shows, or else an empty text."""
+    lines = [line for line in path.read_text("utf-8").splitlines() if not line.startswith("#")]
+    return {name: limit for name, _, limit in (line.partition(" ") for line in lines)}
+
+
 def run_check(command, *programs):
     """The exit code and the output of a check, which finds `epitransfer` in one of these folders or beside Python."""
     path = os.pathsep.join(map(str, [*programs, Path(sys.executable).parent, os.environ["PATH"]]))
@@ -37,6 +43,7 @@ def judge_check(name, code, output, waiting):
         assert code == 0, output
     elif code:
         last_line = output.strip().rpartition("\n")[2]
-        pytest.xfail(f"waits: {last_line}")
+        state = f"shows the known limit '{waiting[name]}'" if waiting[name] else "waits"
+        pytest.xfail(f"{state}: {last_line}")
     else:
         pytest.xfail(f"PASSES: remove it from {WAITING.name}")

@@ -15,7 +15,7 @@ from pipeline.engine.flight_label import FlightLabel
 from pipeline.engine.tables import count_rows, parquet_files, read_columns
 from pipeline.engine.work import Map
 from pipeline.flight import numpy_column
-from pipeline.fusion._map_parts import select_large_parts, split_into_parts
+from pipeline.fusion._map_parts import find_part_datum, select_large_parts, split_into_parts
 from pipeline.geodesy.crs import MetricTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry._datum import SCALE, UP, DatumCovariance, height_jacobian
@@ -53,7 +53,8 @@ def sample_points(points: PointDataset) -> pa.Table:
 
 def summarize_errors(points: PointDataset, sample: pa.Table, separate: SeparateParts | None = None) -> MapAccuracy:
     """The predicted errors of points that have a datum. Of a map in parts, the worst large part gives them."""
-    parts = select_large_parts(split_into_parts(sample, separate.further_frames if separate else ()))
+    parts = select_large_parts(split_into_parts(sample, separate))
+    part_scales = [own.scale for rows in parts if (own := find_part_datum(sample, rows, separate))]
     n_worst = count_rows(points.files[0].parent, ["quality"])[WORST_QUALITY,]
     east_m, north_m, local_m, shape_m = (numpy_column(sample, name).astype(np.float64) for name in _COLUMNS[:4])
     datum = require(points.datum)
@@ -70,7 +71,7 @@ def summarize_errors(points: PointDataset, sample: pa.Table, separate: SeparateP
         horizontal_m=max(float(np.median(horizontal_m[rows])) for rows in parts),
         worst_share=n_worst / points.rows,
         loose=_find_loose_piece(sample, shape_m, local_m, 1 + points.rows // _MOST_POINTS),
-        scale=max(float(np.sqrt(datum.covariance[SCALE, SCALE])), separate.scale if separate else 0.0),
+        scale=max([float(np.sqrt(datum.covariance[SCALE, SCALE])), *part_scales]),
     )
 
 

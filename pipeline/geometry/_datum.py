@@ -15,8 +15,6 @@ from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.geometry.rotations import skew
 
 UP, TILT, SCALE = 2, slice(3, 5), 6
-LEAST_PART_SHARE = 0.05
-"""A separate part with fewer of the points decides no figure of a map: the worst 5 % of any map are far off."""
 
 
 def similarity_jacobian(arms_m: Floats) -> Floats:

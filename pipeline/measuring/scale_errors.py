@@ -51,7 +51,9 @@ class ScaleErrors:
             return replace(scale, tilt=accuracy.within_m / lever_m)
         of_shape = (accuracy.shape_m**2 - require(accuracy.local_m) ** 2) / lever_m**2
         variances = np.diag(datum.covariance) + of_shape
-        whole = replace(scale, map=float(np.sqrt(variances[SCALE])), tilt=float(np.sqrt(variances[TILT].mean())))
-        if parts := facts.refine.separate_parts:
-            return replace(whole, map=max(whole.map, parts.scale), tilt=max(whole.tilt, parts.tilt_rad))
-        return whole
+        parts = [part.datum for part in facts.fuse.parts if part.datum]
+        return replace(
+            scale,
+            map=max([float(np.sqrt(variances[SCALE])), *(part.scale for part in parts)]),
+            tilt=max([float(np.sqrt(variances[TILT].mean())), *(part.tilt_rad for part in parts)]),
+        )

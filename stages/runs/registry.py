@@ -91,7 +91,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        35,
+        36,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -114,7 +114,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        31,
+        32,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features", "further_depths"),

@@ -35,7 +35,7 @@ RELEASES = {
     "0.4.0": Release("0.4.0", {"ingest": 27, "refine": 29, "fuse": 25, "score": 19}),
     "0.5.0": Release("0.5.0", {"ingest": 28, "refine": 32, "fuse": 27, "score": 22}),
     "0.6.0": Release("0.6.0", {"ingest": 30, "refine": 34, "fuse": 29, "score": 23}),
-    "0.7.0": Release("0.7.0", {"ingest": 31, "refine": 35, "fuse": 31, "score": 24}),
+    "0.7.0": Release("0.7.0", {"ingest": 31, "refine": 36, "fuse": 32, "score": 24}),
 }
 
 

@@ -3,10 +3,12 @@
 import numpy as np
 import pytest
 
-from pipeline.engine.facts import FuseFacts, RunFacts
+from pipeline.engine.facts import FuseFacts, PartDatum, RunFacts, SeparateParts
 from pipeline.engine.flight_label import FlightLabel
 from pipeline.engine.remarks import find_loose_piece
 from pipeline.fusion._error_parts import sample_points, summarize_errors
+from pipeline.fusion._map_parts import describe_parts
+from pipeline.geodesy.enu import IdentityTransform
 from pipeline.points.geoparquet import PointDataset
 from tests.support.files.point_files import synthetic_columns, write_points
 from tests.support.truth.error_parts import list_moves, measure_parts
@@ -39,3 +41,24 @@ def test_loose_ground_is_named_but_noisy_ground_is_not(tmp_path, local_m, is_loo
     assert (found.shared_m, found.shape_m) == pytest.approx((2.0, np.median(columns["sigma_shape_m"])))
     told = find_loose_piece(RunFacts(fuse=FuseFacts(accuracy=found))) or ""
     assert ("the ground of DJI_0007 may be 0.70 m off" in told) == is_loose
+
+
+@pytest.mark.parametrize(("share", "scale"), [(0.0, 0.002), (0.02, 0.002), (0.3, 4.4)])
+@pytest.mark.parametrize("has_most_matches", [False, True])
+def test_a_part_decides_the_scale_only_if_it_gives_many_points(tmp_path, share, scale, has_most_matches):
+    """Photos from the ground, before the take-off, have many matches with each other, but give no points."""
+    columns = synthetic_columns(4000)
+    columns["frame_id"] = np.where(np.arange(4000) < 4000 * share, "ground", "air")
+    write_points(tmp_path / "points", columns)
+    points = PointDataset(tmp_path / "points")
+    points.label = FlightLabel("", "", {}, (), {"centre": points.middle, "covariance": np.diag([1e-6] * 7)})
+    air, ground = PartDatum(scale=0.002, tilt_rad=0.001), PartDatum(scale=4.4, tilt_rad=0.2)
+    if has_most_matches:
+        separate = SeparateParts(further_frames=[["air"]], datums=[ground, air])
+    else:
+        separate = SeparateParts(further_frames=[["ground"]], datums=[air, ground])
+
+    sample = sample_points(points)
+    assert summarize_errors(points, sample, separate).scale == scale
+    parts = describe_parts(sample, separate, IdentityTransform())
+    assert [part.datum for part in parts if part.datum] == ([air, ground] if share > 0.05 else [air])

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from pipeline.engine.facts._ingest import Conversion, RecordedDatum
 from pipeline.engine.facts._records import Facts, StageFacts
+from pipeline.engine.facts._refine import PartDatum
 
 
 class PointFacts(StageFacts):
@@ -33,6 +34,7 @@ class MapPart(Facts):
     share: float  # of the points
     distance_m: float  # from its middle to that of the largest part
     places: str = ""  # an even sample of its points, east and north, as WKT; empty for a small part
+    datum: PartDatum | None = None  # only of a large part, in a flight with several
 
 
 class MapAccuracy(Facts):

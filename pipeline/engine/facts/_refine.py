@@ -156,12 +156,23 @@ class CheckpointErrors(Facts):
     points: Sequence[SurveyError] = ()
 
 
+class PartDatum(Facts):
+    """The sigmas that a part of a flight has on its own."""
+
+    scale: float  # as a share
+    tilt_rad: float  # about one axis
+
+
 class SeparateParts(Facts):
-    """The parts of a flight that no photo joins. Each has its own scale and tilt."""
+    """The parts of a flight that no photo joins. One may give no points, such as that of a drone on the ground."""
 
     further_frames: Sequence[Sequence[str]]  # of each part but the largest
-    scale: float  # the largest sigma of any large part, as a share
-    tilt_rad: float  # likewise, about one axis
+    datums: Sequence[PartDatum | None] = ()  # of the largest part, then of the further ones
+
+    def datum_of(self, frame: str) -> PartDatum | None:
+        """That of the part with a frame; None if it is not known."""
+        part = next((number for number, frames in enumerate(self.further_frames, 1) if frame in frames), 0)
+        return self.datums[part] if self.datums else None
 
 
 class FlightShift(Facts):

@@ -12,9 +12,9 @@ from functools import partial
 
 import numpy as np
 
-from pipeline.engine.facts import SeparateParts, require
+from pipeline.engine.facts import PartDatum, SeparateParts
 from pipeline.flight import Flight
-from pipeline.geometry._datum import LEAST_PART_SHARE, SCALE, TILT, FlightDatum, similarity_jacobian
+from pipeline.geometry._datum import SCALE, TILT, FlightDatum, similarity_jacobian
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.groups import label_components
 from pipeline.geometry.poses import LENS, CameraPose, PoseCovariances, common_covariance, frame_covariance
@@ -74,20 +74,17 @@ class _Places:
     def fit_parts(
         self, multiply: Callable[[Floats], Floats], names: Sequence[str], part_of_frame: Ints
     ) -> SeparateParts | None:
-        """The worst datum of the parts; None for one part. Far parts would give one datum a long, false lever."""
+        """The datum of each part; None for one part. Far parts would give one datum a long, false lever."""
         part_of_place = part_of_frame[self.sources[:, 0]]
         parts = np.unique(part_of_frame[part_of_frame >= 0])
         if len(parts) < 2 or not len(self.points):
             return None
-        shares = np.array([np.mean(part_of_place == part) for part in parts])
-        large = parts[shares >= min(LEAST_PART_SHARE, shares.max())]
-        datums = [require(self._take(part_of_place == part).fit_datum(multiply)) for part in large]
-        variances = np.array([np.diag(datum.covariance) for datum in datums])
-        further = np.delete(parts, np.argmax(shares))
+        largest = np.argmax([np.count_nonzero(part_of_place == part) for part in parts])
+        further = np.delete(parts, largest)
+        datums = [self._take(part_of_place == part).fit_datum(multiply) for part in (parts[largest], *further)]
         return SeparateParts(
             further_frames=[[names[int(frame)] for frame in np.flatnonzero(part_of_frame == part)] for part in further],
-            scale=float(np.sqrt(variances[:, SCALE].max())),
-            tilt_rad=float(np.sqrt(variances[:, TILT].mean(axis=1).max())),
+            datums=[_summarize_datum(datum) if datum else None for datum in datums],
         )
 
     def _take(self, rows: Bools) -> _Places:
@@ -111,6 +108,11 @@ class _Places:
         with_datum = self.jacobian @ datum.with_frames[self.sources].reshape(-1, 18, 7)
         of_datum = np.sum((2.0 * with_datum - design @ datum.covariance) * design, axis=(1, 2))
         return np.maximum(self.variance_m2 - of_datum, 0.0)
+
+
+def _summarize_datum(datum: FlightDatum) -> PartDatum:
+    variances = np.diag(datum.covariance)
+    return PartDatum(scale=float(np.sqrt(variances[SCALE])), tilt_rad=float(np.sqrt(variances[TILT].mean())))
 
 
 def label_parts(pairs: Sequence[tuple[int, int]], n_frames: int) -> Ints:

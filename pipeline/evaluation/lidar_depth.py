@@ -341,6 +341,9 @@ class SurfaceSamples:
         used, back = np.unique(near, return_inverse=True)
         around = (focal * self.camera.rays(self.pixels[used])[:, :2])[back.reshape(near.shape)]
         offset = around - ideal[rows, None, :]
+        # In the corners of a wide lens, a neighbour may have no ray.
+        has_rays = np.isfinite(offset).all(axis=(1, 2))
+        rows, near, offset = rows[has_rays], near[has_rays], offset[has_rays]
         return ReferenceDepths.from_planes(count, rows, offset, 1.0 / self.depth_m[near], self.largest_spread)
 
 

@@ -18,6 +18,7 @@ from pipeline.engine.work import Work
 from pipeline.evaluation.lidar_depth import (
     NEIGHBOURS,
     HeightField,
+    SurfaceSamples,
     VisibleReturns,
     ground_spacing_m,
     is_occluded,
@@ -497,3 +498,14 @@ def test_height_field_fills_small_gaps_only() -> None:
     assert field.height_at(np.array([20.0]), np.array([20.0]))[0] == pytest.approx(3.0, abs=0.1)
     assert field.height_at(np.array([45.0, 1e4]), np.array([45.0, 0.0])).tolist() == [-np.inf, -np.inf]
     assert 0.45 < ground_spacing_m(points) < 0.55
+
+
+def test_pixels_whose_neighbours_have_no_ray_get_no_reference_and_no_warning():
+    camera = Camera("brown", 200, 200, 100.0, 100.0, 99.5, 99.5, (-0.3, 0.0, 0.0, 0.0, 0.0))
+    grid = np.mgrid[0:200:3, 0:200:3].reshape(2, -1).T.astype(float)
+    wall = SurfaceSamples(camera, grid, np.full(len(grid), 5.0), np.full(len(grid), 3.0), 0.01)
+    # This lens bends back 70 px from its centre.
+    outwards = np.column_stack([np.arange(100.0, 199.0), np.full(99, 100.4)])
+    found = wall.at(outwards)
+    assert found.depth_m[:60] == pytest.approx(5.0)
+    assert not found.valid[70:].any()

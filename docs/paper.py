@@ -19,6 +19,7 @@ from PIL import Image
 
 from docs.results import table
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.terminal import BRIEF_PIPES
 from pipeline.evaluation.baseline_models import BASELINES, find_model_folder
 from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.report.error_figures import sensitivity_figures
@@ -104,8 +105,9 @@ def write_results(run: Path) -> None:
     output = run / "paper"
     output.mkdir(exist_ok=True)
     if data.metrics:
-        (output / "table.md").write_text(table(run.name, run) + "\n", encoding="utf-8")
-        print(output / "table.md")
+        text = table(run.name, run)
+        (output / "table.md").write_text(text + "\n", encoding="utf-8")
+        print(text, output / "table.md", sep="\n\n")
     curves = sensitivity_figures(data.sensitivity_results)
     rows_of_curves = [curves[first : first + _CURVES_PER_ROW] for first in range(0, len(curves), _CURVES_PER_ROW)]
     photos = overlay_rows(data, is_full=True)
@@ -122,6 +124,7 @@ def main() -> int:
     parser.add_argument("--jobs", type=int)
     options = parser.parse_args()
     settings = _choose_networks()
+    BRIEF_PIPES.set(True)
     try:
         epitransfer.run(workflow=options.workflow, out=options.run, settings=settings, jobs=options.jobs, progress=True)
     except epitransfer.EpiTransferError as error:

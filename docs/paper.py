@@ -8,7 +8,9 @@ from __future__ import annotations
 import argparse
 import base64
 import io
+import json
 import shlex
+import subprocess
 import sys
 import textwrap
 from collections.abc import Sequence
@@ -19,7 +21,6 @@ from PIL import Image
 
 from docs.results import table
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.terminal import BRIEF_PIPES
 from pipeline.evaluation.baseline_models import BASELINES, find_model_folder
 from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.report.error_figures import sensitivity_figures
@@ -123,13 +124,12 @@ def main() -> int:
     parser.add_argument("run", type=Path)
     parser.add_argument("--jobs", type=int)
     options = parser.parse_args()
-    settings = _choose_networks()
-    BRIEF_PIPES.set(True)
-    try:
-        epitransfer.run(workflow=options.workflow, out=options.run, settings=settings, jobs=options.jobs, progress=True)
-    except epitransfer.EpiTransferError as error:
-        print(error, file=sys.stderr)
-        return error.exit_code
+    words = ["run", "--brief", f"--out={options.run}"]
+    words += [f"--set={key}={json.dumps(value)}" for key, value in _choose_networks().items()]
+    if options.jobs:
+        words.append(f"--jobs={options.jobs}")
+    if code := subprocess.call([sys.executable, "-m", "epitransfer", *words, "--", options.workflow]):
+        return code
     write_results(options.run)
     return 0
 

@@ -13,4 +13,4 @@ export FLIGHT DATASET
 
 .PHONY: all
 all:
-	@epitransfer season . --flight "$$FLIGHT" --dataset "$$DATASET" $(if $(filter no,$(SITES)),--no-sites) $(OPTIONS)
+	@epitransfer season . --brief --flight "$$FLIGHT" --dataset "$$DATASET" $(if $(filter no,$(SITES)),--no-sites) $(OPTIONS)

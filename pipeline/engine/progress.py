@@ -24,7 +24,7 @@ Forecast = Callable[[float, float], float | None]
 
 INTERVAL_S = 5.0
 # A log still shows that a long stage is alive.
-_BRIEF_INTERVAL_S = 120.0
+BRIEF_INTERVAL_S = 120.0
 _BAR_INTERVAL_S = 0.2
 _WATCH_INTERVAL_S = 1.0
 
@@ -191,7 +191,7 @@ class ProgressReporter:
                 yield
             return
         if not self._console and BRIEF_PIPES.get():
-            with _repeat(_BRIEF_INTERVAL_S, lambda: self.print_message(_as_line(describe()))):
+            with _repeat(BRIEF_INTERVAL_S, lambda: self.print_message(_as_line(describe()))):
                 yield
             return
         if not self._console:

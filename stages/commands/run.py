@@ -62,6 +62,7 @@ Device = Annotated[
     typer.Option(metavar="DEVICE", help="Device for neural networks: auto, cpu, cuda or mps (match.device)."),
 ]
 Scheduler = Annotated[str | None, typer.Option(metavar="ADDRESS", help="Address of a Dask scheduler to run on.")]
+Brief = Annotated[bool, typer.Option("--brief", help="Give a file or a pipe the short lines of a terminal.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print the results as one JSON object.")]
 Photos = Annotated[list[str] | None, typer.Option(help="Photo folder, if there is no workflow file; repeatable.")]
 Logs = Annotated[list[str] | None, typer.Option(help="Flight log, PPK positions or bag; repeatable.")]
@@ -101,9 +102,7 @@ def run(
         str | None,
         typer.Option(metavar="TILES", help="LiDAR tiles to tie the map to; the blocks that are left out score it."),
     ] = None,
-    brief: Annotated[
-        bool, typer.Option("--brief", help="Give a file or a pipe the short lines of a terminal.")
-    ] = False,
+    brief: Brief = False,
 ) -> None:
     """Runs every stage that has a section in the workflow and is not up to date."""
     BRIEF_PIPES.set(brief)

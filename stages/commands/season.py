@@ -10,11 +10,12 @@ import typer
 
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.progress import pluralize
+from pipeline.engine.terminal import BRIEF_PIPES
 from stages.commands._season.layout import Season, SeasonOptions
 from stages.commands._season.steps import SeasonResult, map_season, outlive_terminal
 from stages.commands._season.table import tabulate_flights
 from stages.commands.json_output import format_json
-from stages.commands.run import AsJson, Device, Jobs, Overrides, Scheduler, parse_command_line
+from stages.commands.run import AsJson, Brief, Device, Jobs, Overrides, Scheduler, parse_command_line
 
 
 def command(
@@ -29,6 +30,7 @@ def command(
     scheduler: Scheduler = None,
     as_json: AsJson = False,
     device: Device = None,
+    brief: Brief = False,
     # Makefiles pass on the options of `run`.
     dense: Annotated[bool, typer.Option("--dense", hidden=True)] = False,
     first: Annotated[str | None, typer.Option("--from", hidden=True)] = None,
@@ -41,6 +43,7 @@ def command(
 
     A flight that fails stops no other; the command then ends with exit code 8.
     """
+    BRIEF_PIPES.set(brief)
     outlive_terminal()
     options = SeasonOptions(
         flight=flight or None, dataset=dataset or None, has_sites=not no_sites,

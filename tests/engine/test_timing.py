@@ -138,7 +138,7 @@ def test_the_estimated_disk_holds_a_real_dense_run(photos, megapixels, measured_
 
 
 def test_a_brief_pipe_gets_short_lines_of_words(monkeypatch, tmp_path):
-    monkeypatch.setattr(progress, "_BRIEF_INTERVAL_S", 0.001)
+    monkeypatch.setattr(progress, "BRIEF_INTERVAL_S", 0.001)
     monkeypatch.setattr(progress, "INTERVAL_S", 0.001)
     reporter = progress.ProgressReporter(stream := io.StringIO())
 

@@ -82,7 +82,7 @@ def test_the_makefile_of_a_season_passes_its_variables_on(project: Path, name: s
     done = make(project, *words, f"FLIGHT={name}", "DATASET=s3://a/b", "SITES=no", "OPTIONS=--jobs 2")
     assert done.returncode == 0, done.stderr
     given = (project / "given").read_text().split("\0")[:-1]
-    assert given == ["season", ".", "--flight", name, "--dataset", "s3://a/b", "--no-sites", "--jobs", "2"]
+    assert given == ["season", ".", "--brief", "--flight", name, "--dataset", "s3://a/b", "--no-sites", "--jobs", "2"]
 
 
 def test_a_public_flight_is_found_by_its_earlier_path(project: Path) -> None:

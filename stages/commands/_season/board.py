@@ -1,4 +1,4 @@
-"""Shows the running flights on stderr: a line for each in a terminal, otherwise JSON lines."""
+"""Shows the running flights on stderr: a line for each in a terminal, otherwise JSON lines or brief ones."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from typing import Any, Self
 
-from pipeline.engine.progress import INTERVAL_S, ProgressReporter, format_duration
+from pipeline.engine.progress import BRIEF_INTERVAL_S, INTERVAL_S, ProgressReporter, format_duration
+from pipeline.engine.terminal import BRIEF_PIPES
 from stages.commands._season.cards import Outcome
 
 _Progress = Mapping[str, Mapping[str, Any]]
@@ -43,16 +44,11 @@ class Board:
         if self._live:
             from rich.text import Text  # noqa: PLC0415 - as above
 
-            lines = [_describe_flight(name, progress) for name, progress in running.items()]
-            lines.append(f"{self._done} of {self._total} flights{_describe_left(left_s)}")
-            self._live.update(Text("\n".join(lines), no_wrap=True, overflow="ellipsis"), refresh=True)
-        elif time.monotonic() - self._printed > INTERVAL_S:
+            self._live.update(Text(self._describe(running, left_s), no_wrap=True, overflow="ellipsis"), refresh=True)
+        elif time.monotonic() - self._printed > (BRIEF_INTERVAL_S if BRIEF_PIPES.get() else INTERVAL_S):
             self._printed = time.monotonic()
-            for name, progress in running.items():
-                self._reporter.print_message(json.dumps({"flight": name, **progress}))
-            counts = {"stage": "season", "items": "flights", "done": self._done, "total": self._total}
-            times = {"elapsed_s": round(self._printed - self._began, 1), "remaining_s": left_s and round(left_s, 1)}
-            self._reporter.print_message(json.dumps(counts | times))
+            describe = self._describe if BRIEF_PIPES.get() else self._describe_as_json
+            self._reporter.print_message(describe(running, left_s))
 
     def finish(self, name: str, outcome: Outcome) -> None:
         """Keeps a line on a flight that has ended, and on the files of its card that it has not used."""
@@ -61,6 +57,17 @@ class Board:
             self._reporter.print_message(f"note: {name}: {note}")
         state = f"failed: {outcome.problem}" if outcome.exit_code else "done"
         self._reporter.print_message(f"[{self._done}/{self._total}] {name}: {state}")
+
+    def _describe(self, running: _Progress, left_s: float | None) -> str:
+        lines = [_describe_flight(name, progress) for name, progress in running.items()]
+        lines.append(f"{self._done} of {self._total} flights{_describe_left(left_s)}")
+        return "\n".join(lines)
+
+    def _describe_as_json(self, running: _Progress, left_s: float | None) -> str:
+        flights = [{"flight": name, **progress} for name, progress in running.items()]
+        counts = {"stage": "season", "items": "flights", "done": self._done, "total": self._total}
+        times = {"elapsed_s": round(self._printed - self._began, 1), "remaining_s": left_s and round(left_s, 1)}
+        return "\n".join(map(json.dumps, [*flights, counts | times]))
 
 
 def _describe_flight(name: str, progress: Mapping[str, Any]) -> str:

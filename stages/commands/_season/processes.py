@@ -18,6 +18,7 @@ import psutil
 from pipeline.engine.errors import EpiTransferError, ResourceError
 from pipeline.engine.executors import can_fork, exit_with_parent
 from pipeline.engine.progress import send_progress
+from pipeline.engine.terminal import BRIEF_PIPES
 from stages.commands.app import environment_error
 from stages.commands.child_process import call_as_child
 
@@ -111,6 +112,8 @@ def _serve(function: Callable[[Callable[[], int]], object], jobs: Any, sender: C
     def call() -> object:
         if log:
             _redirect_output(log)
+            # This log is for finding a fault, so it keeps all details.
+            BRIEF_PIPES.set(False)
         with send_progress(show):
             return function(lambda: int(jobs.value))
 

@@ -1,5 +1,6 @@
 """Which flight starts when, and with how many cores; without processes."""
 
+import json
 from pathlib import Path
 from unittest import mock
 
@@ -7,7 +8,8 @@ import pytest
 
 from pipeline.engine import executors
 from pipeline.engine.errors import ResourceError
-from stages.commands._season import schedule
+from pipeline.engine.terminal import BRIEF_PIPES
+from stages.commands._season import board, schedule
 from stages.commands._season.cards import Card, Outcome
 from stages.commands._season.layout import Season, SeasonOptions
 
@@ -106,3 +108,17 @@ def test_an_executor_takes_the_offered_cores_within_a_long_step(monkeypatch):
         for result in executor.map(abs, range(6)):
             done.append(result)  # noqa: PERF402 - the offer reads it meanwhile
     assert done == [(0, 1), (1, 1), (2, 1), (3, 4), (4, 4), (5, 4)]
+
+
+def test_a_pipe_gets_the_progress_as_json_unless_it_is_to_be_brief(monkeypatch, capsys):
+    monkeypatch.setattr(board, "INTERVAL_S", -1.0)
+    monkeypatch.setattr(board, "BRIEF_INTERVAL_S", -1.0)
+    running = {"june": {"stage": "match", "items": "pairs", "done": 3, "total": 9}}
+    board.Board(2).show(running, None)
+    flight, season = map(json.loads, capsys.readouterr().err.splitlines())
+    assert (flight["flight"], flight["done"], season["total"]) == ("june", 3, 2)
+
+    token = BRIEF_PIPES.set(True)
+    board.Board(2).show(running, None)
+    BRIEF_PIPES.reset(token)
+    assert capsys.readouterr().err.split() == ["june", "match:", "pairs", "3/9", "0", "of", "2", "flights"]

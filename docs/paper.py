@@ -128,7 +128,8 @@ def main() -> int:
     words += [f"--set={key}={json.dumps(value)}" for key, value in _choose_networks().items()]
     if options.jobs:
         words.append(f"--jobs={options.jobs}")
-    if code := subprocess.call([sys.executable, "-m", "epitransfer", *words, "--", options.workflow]):
+    command = [sys.executable, "-m", "epitransfer", *words, "--", options.workflow]
+    if code := subprocess.call(command):  # noqa: S603 - our own program, without a shell
         return code
     write_results(options.run)
     return 0

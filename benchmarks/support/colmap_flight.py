@@ -18,7 +18,8 @@ import yaml
 
 LONG_SIDE_PX = 1600
 _SEED = 0
-_GEODETIC = ("latitude", "longitude", "altitude")
+_LOCAL = ("x_m", "y_m", "z_m")
+_GEODETIC = (("latitude", "longitude", "altitude"), ("lat", "lon", "gps_height"), ("lat", "lon", "above_home_m"))
 _NEIGHBOURS = 12
 # The fewest, and so the quickest; it maps all of copr.
 _NEXT_PHOTOS = 1
@@ -55,11 +56,10 @@ def _write_positions(database: Path, trajectory: Path) -> None:
         rows = _read_positions(trajectory, [Path(image.name).stem for image in images])
         for image in images:
             row = rows[Path(image.name).stem]
-            local = "x_m" in row
-            columns = ("x_m", "y_m", "z_m") if local else ("lat", "lon", "gps_height") if "lat" in row else _GEODETIC
+            columns = next(names for names in (_LOCAL, *_GEODETIC) if set(names) <= row.keys())
             prior = pycolmap.PosePrior()
             prior.corr_data_id, prior.position = image.data_id, [float(row[column]) for column in columns]
-            prior.coordinate_system = systems.CARTESIAN if local else systems.WGS84
+            prior.coordinate_system = systems.CARTESIAN if columns == _LOCAL else systems.WGS84
             tables.write_pose_prior(prior)
 
 

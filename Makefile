@@ -106,7 +106,7 @@ run: $(CORE)
 	if test ! -e "$$WORKFLOW" && test -f "$$public"; then WORKFLOW=$$public; fi && \
 	$(BIN)/epitransfer run --strict --brief --jobs $(JOBS) --out "$${OUT:-runs/$$name}" -- "$$WORKFLOW"
 
-paper: $(QUICK) $(if $(WORKFLOW),,example/workflow.toml)
+paper: $(READY) $(if $(WORKFLOW),,example/workflow.toml)
 	$(BIN)/python -m docs.paper "$${WORKFLOW:-workflows/paper.toml}" "$${OUT:-runs/paper}" --jobs $(JOBS)
 
 season: $(if $(filter no,$(SITES)),$(CORE),$(WEBMAP))

@@ -9,8 +9,9 @@ import numpy as np
 
 from pipeline.engine._references import SWEEPS
 from pipeline.engine.errors import EmptyResultError, run_checks
-from pipeline.engine.facts import DepthFacts, IngestFacts, RefineFacts, ScoreFacts, require
+from pipeline.engine.facts import NO_GROUND, DepthFacts, IngestFacts, RefineFacts, ScoreFacts, require
 from pipeline.engine.lengths import check_unit
+from pipeline.engine.registration_words import describe_open_ground
 from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS
 from pipeline.engine.stage import Context
 from pipeline.evaluation._ray_errors import find_mounting_covariance
@@ -41,12 +42,14 @@ from stages.runs.loading import load_flight, load_map_facts
 from stages.runs.results import has_dense_points
 from stages.runs.score_inputs import (
     evaluate_control_points,
+    find_tied_kind,
     load_cloud_scoring,
     load_dense_samples,
     load_depth_images,
     load_frame_views,
     load_lidar_reference,
     load_match_samples,
+    load_rough_conversion,
     read_tiles,
     resolve_range,
 )
@@ -95,6 +98,8 @@ def _load(config: ScoreConfig, context: Context) -> ScoreInputs:
         at_control=at_control,
         unshifted_checkpoints=checkpoints,
         dense=_load_dense(context),
+        tied_kind=find_tied_kind(context, tiles),
+        rough_conversion=load_rough_conversion(context, tiles),
     )
 
 
@@ -125,7 +130,7 @@ def _load_reference(
     margin_m = float(np.hypot(*shift.translation_m[:2])) if shift else _SHIFT_SHARE * range_m * config.find_shift
     return load_lidar_reference(
         context, config.lidar, config.lidar_height_datum, views, range_m, margin_m, config.lidar_crs,
-        config.lidar_classes, account,
+        config.lidar_classes, account, config.lidar_kind,
     )  # fmt: skip
 
 
@@ -177,6 +182,11 @@ def _list_warnings(score: MapScore, n_frames: int) -> Iterator[str]:
             f"{len(blind)} of {n_frames} frames show no part of the reference data and "
             f"are not scored, for example {blind[0]}"
         )
+    for code in score.job.false_ground:
+        yield (
+            f"LiDAR class {code} is ground by the standard, but many of its returns stand above class 2. "
+            "They count as unclassified"
+        )
     reference = score.job.reference
     behind = f"{100.0 * score.share_behind:.0f} % of the depths lie far behind the reference; the scores include them"
     if isinstance(reference, DepthImages):
@@ -188,11 +198,21 @@ def _list_warnings(score: MapScore, n_frames: int) -> Iterator[str]:
 
 def _summarise(score: MapScore) -> str:
     metrics = score.metrics
+    if not score.facts.matches_with_reference:
+        problem = require(score.facts.registration).problem or NO_GROUND
+        return f"nothing is scored: {problem}{_describe_kind(score.facts)}"
     summary = summarize_scores(_without_shift(metrics)) + _describe_alignment(metrics, score.facts)
     if "dense" in metrics:
         summary += f"; depth maps: {summarize_scores(_without_shift(metrics['dense']))}"
     summary += summarize_classes(_without_shift(metrics.get("dense", metrics))["by_class"])
-    return f"{summary}; {summarize_coverage(metrics['coverage'])}{_describe_reference(score.job)}"
+    coverage = summarize_coverage(metrics["coverage"])
+    return f"{summary}; {coverage}{_describe_kind(score.facts)}{_describe_reference(score.job)}"
+
+
+def _describe_kind(facts: ScoreFacts) -> str:
+    if not facts.is_terrain:
+        return "; the reference is a surface" if facts.lidar_kind else ""
+    return ": ".join(filter(None, ("; the reference is terrain", describe_open_ground(require(facts.registration)))))
 
 
 def _without_shift(metrics: Mapping[str, Any]) -> dict[str, Any]:

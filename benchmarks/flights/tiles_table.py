@@ -47,7 +47,7 @@ class _Site:
     unit_m: float = 1.0
 
 
-_SITES = {
+SITES = {
     "suburb": _Site("test_data_770*", 50.0, 25.0, 0.02, "EPSG:2154", heading_deg=90.0),
     "woodland": _Site("4_6_crop.las", 30.0, 25.0, 0.03, unit_m=0.3048),
     "town": _Site("ahn3_cropped_1.laz", 60.0, 35.0, 0.01, "EPSG:28992"),
@@ -81,7 +81,7 @@ def _change_tile(path: Path, change: str, unit_m: float, rng: np.random.Generato
 
 
 def _fly(folder: Path, name: str, pattern: str, draw: int) -> None:
-    site, rng = _SITES[name], np.random.default_rng([list(_SITES).index(name), pattern == "line", draw])
+    site, rng = SITES[name], np.random.default_rng([list(SITES).index(name), pattern == "line", draw])
     flight = TileFlight(
         tiles=sorted((CACHE / "sites").glob(site.files)),
         crs=site.crs,
@@ -135,16 +135,26 @@ def _passes(run: RunFolder, within_m: float) -> bool:
     return check_acceptance(AcceptConfig(within_m=within_m), run.facts, run.judgement).is_accepted
 
 
-def _run_case(out: Path, flag: str, case: tuple[str, str, int]) -> tuple[str, dict[str, Any]]:
+def map_flight(out: Path, flag: str, case: tuple[str, str, int], *, is_scored: bool = True) -> tuple[Path, int]:
+    """Renders and maps what is missing; returns the folder and the exit code. `is_scored` repeats an earlier score."""
     name, pattern, draw = case
-    folder, site = out / f"{name}-{pattern}-{draw}", _SITES[name]
+    folder, site = out / f"{name}-{pattern}-{draw}", SITES[name]
     run, stages = folder / flag, ["score.lidar", *["refine.reference"] * (flag == "reference")]
     words = ["run", "--photos", folder / "photos", f"--{flag}", folder / "tiles", "--out", run, "--to", "score"]
     words += [f"--set={key}_crs={site.crs}" for key in stages if name == "town"]
     with threadpool_limits(1):
         if not (folder / "truth.npz").exists():
             _fly(folder, *case)
-        code = run_command([*words, *["--from", "score"] * (run / "scores").exists()], folder / f"{flag}.log")
+        has_score = (run / "scores").exists()
+        if has_score and not is_scored:
+            return folder, 0
+        return folder, run_command([*words, *["--from", "score"] * has_score], folder / f"{flag}.log")
+
+
+def _run_case(out: Path, flag: str, case: tuple[str, str, int]) -> tuple[str, dict[str, Any]]:
+    name, pattern, draw = case
+    folder, code = map_flight(out, flag, case)
+    run, site = folder / flag, SITES[name]
     text, row = f"{folder.name} ({_CHANGES[draw % len(_CHANGES)]}): ", {"site": name, "pattern": pattern, "runs": 1}
     if code:
         return f"{text}exit code {code}", row
@@ -176,7 +186,7 @@ def main() -> None:
     """Prints stated / true for each run, then the number of runs that are right."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("out", type=Path)
-    parser.add_argument("--sites", nargs="+", choices=_SITES, default=list(_SITES))
+    parser.add_argument("--sites", nargs="+", choices=SITES, default=list(SITES))
     parser.add_argument("--patterns", nargs="+", choices=("grid", "line"), default=("grid", "line"))
     parser.add_argument("--draws", type=int, default=5)
     parser.add_argument("--tie", action="store_true", help="with --reference in place of --lidar")

@@ -308,6 +308,7 @@ MOVED = {
     "pipeline.refinement.bundle_problem:BundleProblem.try_step": "pipeline._released.adjustment",
     "pipeline.refinement.control.datum_shift:check_shift": "pipeline._released.functions",
     "pipeline.refinement.control.reference_surface:LOOSE_M": "pipeline.refinement.control.reference_surface:LOOSE_STEPS",
+    "pipeline.refinement.control.registration:register_part": "pipeline._released.reference_shift",
     "pipeline.refinement.control.reference_surface:ReferenceSurface.find_shift": "pipeline._released.reference_shift",
     "pipeline.refinement.control.reference_surface:SEARCH_M": "pipeline.refinement.control.surface_shift",
     "pipeline.refinement.cross_validation": "pipeline.refinement.flight.cross_validation",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from statistics import median
@@ -15,6 +15,7 @@ from pipeline.engine._rounding import format_metres, format_share
 from pipeline.engine.causes import OF_SINGLE_POINTS, describe_contradictions
 from pipeline.engine.facts import (
     NO_FIT,
+    NO_GROUND,
     ControlFit,
     Estimate,
     FlightShift,
@@ -98,6 +99,7 @@ class Doubt(StrEnum):
     MISPLACED = "map is off the reference"
     OTHER_HEIGHTS = "heights differ from the reference"
     UNREGISTERED = "map does not fit the reference"
+    NO_GROUND = "too little ground"
     LITTLE_SCORED = "little of the map is scored"
     SIGMAS = "sigmas too small"
 
@@ -305,7 +307,14 @@ def _is_held_by_control(facts: RunFacts) -> bool:
 def _is_shape_measured(facts: RunFacts) -> bool:
     """Whether a reference has shown tilt and doming, which then have their own tests."""
     found = facts.score.registration
-    return bool(found and found.tilt_deg and found.without_datum_m is not None and not describe_small_score(facts))
+    return bool(found and found.tilt_deg and found.without_datum_m is not None and not is_score_of_part(facts))
+
+
+def is_score_of_part(facts: RunFacts) -> bool:
+    """Whether the registration rests on a small part of the map, for lack of a reference or of open ground."""
+    span = facts.score.registration.span if facts.score.registration else None
+    has_little_ground = facts.score.is_terrain and span is not None and span < LEAST_SCORED
+    return has_little_ground or bool(describe_small_score(facts))
 
 
 def can_judge_shape(facts: RunFacts) -> bool:
@@ -313,7 +322,7 @@ def can_judge_shape(facts: RunFacts) -> bool:
     if Quantity.WITHIN not in find_reference_kind(facts.score).shows:
         return False
     found = facts.score.registration
-    return found is None or not (found.problem == NO_FIT or found.is_by_crowns)
+    return found is None or not (found.problem in {NO_FIT, NO_GROUND} or found.is_by_crowns)
 
 
 def has_known_focal_length(facts: RunFacts) -> bool:
@@ -407,7 +416,9 @@ def _find_failed_scale(facts: RunFacts) -> str | None:
 def _find_failed_depths(facts: RunFacts) -> str | None:
     """All errors together, where no registration has told their parts apart."""
     score = facts.score
-    if not (score.is_on_board or can_judge_shape(facts)) or (score.registration and score.registration.shape_check):
+    if not (score.is_on_board or can_judge_shape(facts)):
+        return None
+    if score.registration and (score.registration.shape_check or score.registration.measured_share is not None):
         return None
     if (share := score.within_2_sigma) is None or share >= _LEAST_WITHIN_TWO_SIGMAS:
         return None
@@ -417,6 +428,8 @@ def _find_failed_depths(facts: RunFacts) -> str | None:
 def describe_small_score(facts: RunFacts) -> str | None:
     """Why the score is no check of the whole map; None if it is one."""
     scored, without = facts.score.scored_share, facts.score.no_reference_share
+    if (covered := facts.score.covered_share) is not None:
+        return f"the reference covers only {100.0 * covered:.1f} % of the map" if covered < LEAST_SCORED else None
     possible = _HELD_OUT if facts.refine.reference else 1.0
     if scored is None or scored >= LEAST_SCORED * possible:
         return None
@@ -436,7 +449,20 @@ def _other_heights(facts: RunFacts) -> str | None:
 
 def _unregistered(facts: RunFacts) -> str | None:
     found = facts.score.registration
-    return "no shift brings its ground and roofs onto those of the LiDAR" if found and found.problem == NO_FIT else None
+    # A small part may be too small to fit, which is no fault of the map.
+    if found is None or found.problem != NO_FIT or describe_small_score(facts):
+        return None
+    if facts.score.is_terrain:
+        return "no shift brings its ground onto the terrain model"
+    return "no shift brings its ground and roofs onto those of the LiDAR"
+
+
+def _no_ground(facts: RunFacts) -> str | None:
+    found = facts.score.registration
+    # A tie has found ground, although the few blocks that it left for the score may have none.
+    if found is None or found.problem != NO_GROUND or facts.refine.reference:
+        return None
+    return f"the reference is a terrain model, and {NO_GROUND} to compare with it"
 
 
 def _misplaced(facts: RunFacts) -> str | None:
@@ -454,7 +480,7 @@ def _misplaced(facts: RunFacts) -> str | None:
     level_m = expected.horizontal_m
     across_m, up_m = facts.score.reference_sigma_m
     # The tilt and the shape of a map also lift a part of it.
-    height_m = math.hypot(expected.shared_m, expected.within_m) if describe_small_score(facts) else expected.shared_m
+    height_m = math.hypot(expected.shared_m, expected.within_m) if is_score_of_part(facts) else expected.shared_m
     # How far each moves the points, what was predicted for that, and what the reference adds.
     parts = {
         "east_m": (found.east_m, level_m, across_m),
@@ -474,7 +500,18 @@ def _misplaced(facts: RunFacts) -> str | None:
         if is_off(moved, predicted_m, of_reference_m):
             effect = "" if name in SHIFTS else f", which moves a typical point by {format_metres(require(moved).value)}"
             texts.append(f"{text}{effect} (predicted: {format_metres(require(predicted_m))})")
-    return f"it is {'; and '.join(texts)}" if texts else None
+    if not texts:
+        return None
+    return ". ".join([f"it is {'; and '.join(texts)}", *_list_own_causes(facts)])
+
+
+def _list_own_causes(facts: RunFacts) -> Iterator[str]:
+    """What else may have caused a difference between the map and the reference."""
+    found = facts.score.registration or MapRegistration()
+    if rough := facts.score.rough_conversion:
+        yield f"The reference was converted without the grid {list_first(rough.grids)}, which may explain a shift"
+    if facts.score.is_terrain and found.up_m and found.up_m.value > 0.0:
+        yield "A crop or snow on all of the open ground would also lift the map"
 
 
 def _distance_m(facts: RunFacts) -> float:
@@ -756,6 +793,11 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
         "Check the place, the CRS, the unit and the date of score.lidar. If it is rough, state "
         "score.lidar_sigma_m. In closed woods, use checkpoints.",
         _unregistered,
+    ),
+    Doubt.NO_GROUND: Finding(
+        "The photos show too little bare ground to check the map against a model of the terrain.",
+        "Give score.lidar a surface model or the full point cloud, or use checkpoints.",
+        _no_ground,
     ),
     Doubt.LITTLE_SCORED: Finding(
         "Only a small part of the map was compared with an independent survey.",

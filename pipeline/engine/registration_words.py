@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from pipeline.engine._rounding import format_bound, format_estimate, format_metres
+from pipeline.engine._rounding import format_bound, format_estimate, format_metres, format_share
 from pipeline.engine.facts import MapRegistration
 
 SHIFTS = ("east_m", "north_m", "up_m")
@@ -45,6 +45,14 @@ def describe_doming(found: MapRegistration) -> str | None:
     )
 
 
+def describe_open_ground(found: MapRegistration) -> str | None:
+    """A phrase on the points on open ground, and on those under it; None unless a terrain model has found them."""
+    if found.open_share is None:
+        return None
+    text = f"{format_share(found.open_share)} of the points lie on open ground"
+    return f"{text}, and {found.n_under:,} far under the ground (gross errors)" if found.n_under else text
+
+
 def describe_registration(found: MapRegistration, *, has_datum: bool = True) -> Iterator[str]:
     """Sentences on the parameters, and what remains without them."""
     if found.problem:
@@ -55,8 +63,11 @@ def describe_registration(found: MapRegistration, *, has_datum: bool = True) -> 
     if missing := [words[0] for name, words in _WORDS.items() if name not in texts and (has_datum or name != "up_m")]:
         yield f"Not determined, because too few slopes and walls fit: {', '.join(missing)}."
     if found.remaining and (left_m := found.remaining.heights.sigma_m) is not None:
-        yield f"After the registration, ground and roofs scatter by {format_metres(left_m)}."
-    if found.remaining and found.remaining.rough and (rough_m := found.remaining.rough.sigma_m) is not None:
+        what = "ground and roofs scatter" if found.open_share is None else "the open ground scatters"
+        yield f"After the registration, {what} by {format_metres(left_m)}."
+    if ground := describe_open_ground(found):
+        yield f"{ground}."
+    elif found.remaining and found.remaining.rough and (rough_m := found.remaining.rough.sigma_m) is not None:
         if found.is_steep:
             yield f"Heights on the steep ground differ by {format_metres(rough_m)}; that is no error of the shape."
         else:

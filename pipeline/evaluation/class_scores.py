@@ -20,11 +20,10 @@ from pipeline.evaluation.cloud_comparison import (
 )
 from pipeline.evaluation.metrics import describe_errors
 from pipeline.evaluation.reference import NearbyReturns
-from pipeline.geometry.arrays import AnyArray
+from pipeline.evaluation.return_classes import GROUND_CLASSES
+from pipeline.geometry.arrays import AnyArray, Bools
 
-# Model key points (before LAS 1.4), roads and ignored ground are ground too.
-_GROUND = (PointClass.GROUND, 8, 11, 20)
-_GROUPS = {"ground": _GROUND, "buildings": (PointClass.BUILDING,), "vegetation": VEGETATION}
+_GROUPS = {"ground": GROUND_CLASSES, "buildings": (PointClass.BUILDING,), "vegetation": VEGETATION}
 _KNOWN = [one for group in _GROUPS.values() for one in group]
 # Only these can contradict a class of ours. Unclassified and overlapping returns may be anything, and we give no point
 # the class of a bridge or a wire.
@@ -62,12 +61,15 @@ def sample_class_errors(points: PointCloud, near: NearbyReturns) -> RandomSample
     return RandomSample.draw(key, np.zeros_like(key), values)
 
 
-def class_metrics(parts: Sequence[RandomSample], *, has_own_classes: bool) -> dict[str, Any] | None:
-    """The entry `by_class` of metrics.json; None without classes in the LiDAR."""
+def class_metrics(
+    parts: Sequence[RandomSample], *, has_own_classes: bool, false_ground: Sequence[int] = ()
+) -> dict[str, Any] | None:
+    """The entry `by_class` of metrics.json; None without classes in the LiDAR. `false_ground` may be anything."""
     theirs, ours, is_green, error_m = RandomSample.merge(parts, 4).values.astype(np.float64).T
     if not len(error_m):
         return None
-    groups = {name: np.isin(theirs, codes) for name, codes in _GROUPS.items()}
+    is_known = ~np.isin(theirs, false_ground)
+    groups = {name: is_known & np.isin(theirs, codes) for name, codes in _GROUPS.items()}
     # A crop that has grown since the LiDAR is ground on both sides. Only its colour shows it.
     is_plant = groups["vegetation"] | np.isin(ours, VEGETATION) | (is_green > 0.0)
     groups |= {
@@ -80,11 +82,11 @@ def class_metrics(parts: Sequence[RandomSample], *, has_own_classes: bool) -> di
     return {
         **{name: describe_errors(error_m[rows]) for name, rows in groups.items()},
         "vegetation_explains": bool(explains),
-        "confusion": _count_confusion(theirs, ours) if has_own_classes else None,
+        "confusion": _count_confusion(theirs, ours, is_known) if has_own_classes else None,
     }
 
 
-def _count_confusion(theirs: AnyArray, ours: AnyArray) -> dict[str, Any]:
+def _count_confusion(theirs: AnyArray, ours: AnyArray, is_known: Bools) -> dict[str, Any]:
     """A row for each class of the LiDAR, and a column for each class of the points, in the same order.
 
     The agreement is that of the points whose return the publisher has classified; None without any.
@@ -92,8 +94,8 @@ def _count_confusion(theirs: AnyArray, ours: AnyArray) -> dict[str, Any]:
     codes = np.union1d(theirs, ours)
     counts = np.zeros((len(codes), len(codes)), np.int64)
     np.add.at(counts, (np.searchsorted(codes, theirs), np.searchsorted(codes, ours)), 1)
-    is_compared = np.isin(theirs, _COMPARED)
-    agrees = np.where(np.isin(theirs, _GROUND), PointClass.GROUND, theirs) == ours
+    is_compared = is_known & np.isin(theirs, _COMPARED)
+    agrees = np.where(np.isin(theirs, GROUND_CLASSES), PointClass.GROUND, theirs) == ours
     return {
         "classes": codes.astype(int).tolist(),
         "counts": counts.tolist(),

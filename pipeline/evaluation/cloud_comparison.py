@@ -30,6 +30,7 @@ from pipeline.geometry.planes import fit_normals
 from pipeline.points.geoparquet import COVARIANCE, PointDataset, coordinates, covariances
 from pipeline.readers.lidar.decoding import run_decoder, sample_covariances
 from pipeline.readers.lidar.tiles import LidarTile
+from pipeline.refinement.control.open_ground import OpenGround
 from pipeline.refinement.control.reference_surface import is_held_out
 from pipeline.refinement.control.registration import USUAL_LIDAR_M
 
@@ -385,15 +386,22 @@ def compare_with_reference(
 
 
 def _compare(
-    points_in_enu_m: Floats, own: Bools, near: NearbyReturns, seen_in_enu_m: Floats, *, from_above: bool
+    points_in_enu_m: Floats,
+    own: Bools,
+    near: NearbyReturns,
+    seen_in_enu_m: Floats,
+    *,
+    from_above: bool,
+    is_judged: Bools | None = None,
 ) -> CloudSums:
     voxels = hash_rows(voxel_indices(points_in_enu_m, VOXEL_M))
     _, cube, size = np.unique(voxels, return_inverse=True, return_counts=True)
     weight = 1.0 / size[cube.reshape(-1)][own]
     distance, observed = _distance_to_reference(points_in_enu_m[own], near, from_above)
-    weight, distance = weight[observed], distance[observed]
+    is_scored = observed if is_judged is None else observed & is_judged[own]
+    weight, distance = weight[is_scored], distance[is_scored]
     return CloudSums(
-        int(observed.sum()),
+        int(is_scored.sum()),
         int((~observed).sum()),
         math.fsum(weight),
         np.array([math.fsum(weight[distance <= tolerance]) for tolerance in TOLERANCES_M]),
@@ -548,19 +556,26 @@ class CloudScoring:
         seen: Sequence[FrameReturns],
         translation_covariance: Floats | None,
         held_out_block_m: float | None = None,
+        ground: OpenGround | None = None,
     ) -> tuple[CloudSums, RandomSample | None]:
         """Compares the points whose best view is one of some frames with the returns near these frames.
 
         `seen` has the returns that each frame sees, `translation_covariance` (3, 3), m^2, that of the shift of the
-        returns. There are no distances if the covariance of the returns is unknown.
+        returns. There are no distances if the covariance of the returns is unknown. With `ground`, only that counts.
         """
         own = self.find_own(points, seen, held_out_block_m)
         visible = near.returns[np.unique(np.concatenate([one.visible.index for one in seen]))]
         if held_out_block_m:
             visible = visible[is_held_out(visible, held_out_block_m)]
-        sums = _compare(points.p_in_enu_m, own, near, visible, from_above=near.field is not None)
+        is_judged = np.ones(len(own), np.bool_)
+        if ground:
+            is_judged = ground.contains(points.p_in_enu_m)
+            visible = visible[ground.covers(visible)]
+        sums = _compare(points.p_in_enu_m, own, near, visible, from_above=near.field is not None, is_judged=is_judged)
         if self.survey_covariance is None:
             return sums, None
+        if ground:
+            points, own = points.select(is_judged), own[is_judged]
         covariance = np.broadcast_to(self.survey_covariance, (len(near.returns), 3, 3))
         reference = PointCloud(near.returns, covariance, correlated=False)
         return sums, m3c2_distances(points, own, reference, near.spacing_m, translation_covariance, near.tree)

@@ -9,9 +9,9 @@ import numpy as np
 from scipy.spatial import KDTree
 
 from pipeline.engine._span import LEAST_SPAN, SURFACE_MARGIN, measure_span
-from pipeline.engine.facts import Estimate, MapRegistration, RemainingErrors
+from pipeline.engine.facts import Estimate, MapRegistration, RemainingErrors, RoughConversion
 from pipeline.evaluation._doming import measure_dome
-from pipeline.evaluation._error_checks import FEWEST_ERRORS, check_errors
+from pipeline.evaluation._error_checks import FEWEST_ERRORS, ONE_SIGMA_SHARE, check_errors
 from pipeline.evaluation._within_bound import bound_within_error
 from pipeline.evaluation.metrics import describe_errors
 from pipeline.geometry.arrays import Floats
@@ -27,11 +27,14 @@ from pipeline.refinement.control.registration import (
     Registration,
 )
 from pipeline.refinement.control.surface_errors import similarity_terms
+from pipeline.refinement.control.surface_shift import SAMPLE_POINTS
 
 # A parameter is determined if its sigma moves the points by less than this share of the distance of the scene.
 # Plain GNSS does about as well, and planes and edges are found no farther away.
 _DETERMINED_SHARE = 0.02
+_LEAST_RADIUS_SHARE = 0.4  # of that distance; one photo shows so much
 _NEIGHBOURS = 16  # the noise of their median adds 5 % to that of a point
+_DRAWS = 200  # give a sigma to 5 %
 _DEG_PER_RAD, _PERCENT = math.degrees(1.0), 100.0
 
 
@@ -46,6 +49,8 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
     value = to_grid @ found.similarity
     sigma = np.sqrt(np.diag(to_grid @ found.covariance @ to_grid.T))
     radius_m = float(np.sqrt(np.mean(np.sum(found.around_m[:, :2] ** 2, axis=1))))
+    # In a small part, even a scale that nothing shows would hardly move the points.
+    radius_m = max(radius_m, _LEAST_RADIUS_SHARE * distance_m)
     limit = _DETERMINED_SHARE * distance_m / np.where(np.arange(len(sigma)) <= UP, 1.0, radius_m)
     if sigma[SCALE] >= limit[SCALE]:
         # Without a scale, the height is known only where it was compared, and not above that, among the trees.
@@ -105,6 +110,16 @@ def measure_reach(found: Registration, covered: Floats, mapped: Floats, mapped_s
     return MapRegistration(span=span, ground_span=ground_span, within_bound_m=bound_m)
 
 
+def add_conversion_error(found: MapRegistration, rough: RoughConversion) -> MapRegistration:
+    """The same, with the error of our own conversion to the datum of the reference in the sigmas of the shifts."""
+    level_m, up_m = rough.sigma_m
+    errors_m = {"east_m": level_m, "north_m": level_m, "horizontal_m": level_m, "up_m": up_m}
+    known = {name: one for name in errors_m if (one := getattr(found, name))}
+    return found | MapRegistration.of(
+        {name: Estimate(value=one.value, sigma=math.hypot(one.sigma, errors_m[name])) for name, one in known.items()}
+    )
+
+
 def leave_unregistered(problem: str) -> MapRegistration:
     """The record of a map of which nothing is determined, with all of its keys."""
     return MapRegistration.of(dict.fromkeys(MapRegistration.model_fields) | {"problem": problem})
@@ -124,9 +139,9 @@ def check_map_sigmas(
     gain = np.sum(found.upward * sights[rows], axis=1) / sights[rows, UP]
     local_m2 = (gain * local_m[rows]) ** 2
     shared_m2 = np.maximum(shape_m[rows] ** 2 - local_m[rows] ** 2, 0.0) * np.sum(found.upward**2, axis=1)
-    noise_m = np.maximum(found.survey_sigma_m, stated_m or 0.0)
+    noise_m = np.hypot(np.maximum(found.survey_sigma_m, stated_m or 0.0), found.unseen_m)
     # The strips of a survey have errors that no scatter shows. Neighbours share them, so they belong to the shape.
-    with_strips_m = np.maximum(noise_m, stated_m or USUAL_LIDAR_M)
+    with_strips_m = np.maximum(noise_m, np.hypot(stated_m or USUAL_LIDAR_M, found.unseen_m))
     return MapRegistration(
         shape_check=check_errors(
             found.shape_m - np.median(found.shape_m), np.sqrt(shared_m2 + local_m2), with_strips_m
@@ -141,13 +156,23 @@ def _measure_shape(found: Registration) -> MapRegistration:
     unknown = MapRegistration.of(dict.fromkeys(names))
     if len(found.measured_rows) < FEWEST_ERRORS:
         return unknown
+    measure = _measure_two_thirds if found.is_on_terrain else _measure_robust_sigma
     return unknown | MapRegistration(
-        without_shift_m=describe_errors(found.within_m)["sigma_m"],
-        without_datum_m=describe_errors(found.shape_m)["sigma_m"],
-        local_m=describe_errors(_list_local_errors(found))["sigma_m"],
+        without_shift_m=measure(found.within_m),
+        without_datum_m=measure(found.shape_m),
+        local_m=measure(_list_local_errors(found)),
         outlier_share=found.outlier_share,
         dome_m=measure_dome(found.around_m[found.measured_rows], found.shape_m),
     )
+
+
+def _measure_robust_sigma(errors_m: Floats) -> float:
+    return float(describe_errors(errors_m)["sigma_m"])
+
+
+def _measure_two_thirds(errors_m: Floats) -> float:
+    """The size that 68 % stay below. Open ground has rough rims around a smooth middle, which a median would hide."""
+    return float(np.quantile(np.abs(errors_m - np.median(errors_m)), ONE_SIGMA_SHARE))
 
 
 def _list_local_errors(found: Registration) -> Floats:
@@ -158,11 +183,15 @@ def _list_local_errors(found: Registration) -> Floats:
 
 
 def _measure_movement(found: Registration, parameters: Sequence[int], axes: Sequence[int]) -> Estimate:
-    """How far some parameters move the median point along some axes, m; the sigma is the RMS error of that vector."""
+    """How far some parameters move the median point along some axes, m, and the sigma of that length."""
     gains: Floats = np.stack(
         [similarity_terms(found.around_m, np.broadcast_to(axis, found.around_m.shape)) for axis in np.eye(3)[[*axes]]],
         axis=1,
     )[:, :, parameters]
-    moved_m = np.linalg.norm(gains @ found.similarity[[*parameters]], axis=1)
-    variance = np.einsum("nai,ij,naj->n", gains, found.covariance[np.ix_(parameters, parameters)], gains)
-    return Estimate(value=float(np.median(moved_m)), sigma=float(np.sqrt(np.median(variance))))
+    values = found.similarity[[*parameters]]
+    moved_m = float(np.median(np.linalg.norm(gains @ values, axis=1)))
+    # A length near zero is far from linear in the parameters, so their errors are drawn.
+    covariance = found.covariance[np.ix_(parameters, parameters)]
+    drawn = np.random.default_rng(0).multivariate_normal(values, covariance, _DRAWS, method="cholesky")
+    drawn_m = np.median(np.linalg.norm(gains[:: 1 + len(gains) // SAMPLE_POINTS] @ drawn.T, axis=1), axis=0)
+    return Estimate(value=moved_m, sigma=float(np.sqrt(np.mean((drawn_m - moved_m) ** 2))))

@@ -13,7 +13,7 @@ from scipy import ndimage
 from scipy.spatial import cKDTree
 
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError, UsageError, run_checks
-from pipeline.engine.facts import IngestFacts, Json, require
+from pipeline.engine.facts import HeightModel, IngestFacts, Json, require
 from pipeline.engine.work import Work
 from pipeline.evaluation.lidar_depth import (
     CLOSE_RANGE_SPREAD,
@@ -31,7 +31,14 @@ from pipeline.evaluation.lidar_depth import (
     visible_returns,
 )
 from pipeline.evaluation.lidar_store import MOST_RETURNS, LidarSurvey, ReturnStore, store_returns
-from pipeline.evaluation.surveys import choose_survey, connect_heights
+from pipeline.evaluation.surveys import (
+    SWAPPED_AXES,
+    choose_height_model,
+    choose_survey,
+    connect_heights,
+    list_swapped,
+    select_near,
+)
 from pipeline.geodesy.crs import height_datum_hint
 from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame
 from pipeline.geodesy.map_datum import frame_at
@@ -436,13 +443,15 @@ def build_lidar_reference(
     area: MapArea | None = None,
     flown: date | None = None,
     kept: KeptReturns | None = None,
+    kind: HeightModel | None = None,
 ) -> tuple[LidarReference, LidarSurvey]:
-    """The reference from the returns of a survey, and its tiles at the map."""
+    """The reference from the returns of a survey, and its tiles at the map. `kind` is the stated one."""
     places, reach_m = _find_extent(views, area, max_range_m, margin_m)
-    near = replace(survey, tiles=survey.overlapping(places, reach_m))
+    near = select_near(work, survey, places, reach_m)
     if not near.tiles:
         raise _no_overlap_error(survey, places, round(reach_m))
     if near.from_above:
+        near = choose_height_model(work, near, places, kind)
         near = connect_heights(work, choose_survey(work, near, places, flown))
     focal_px = max(view.camera.focal_px for view in views)
     folder, nearest_m = work.scratch / "returns", area.nearest_m if area else 0.0
@@ -462,6 +471,11 @@ def missing_reference_error() -> UsageError:
 
 
 def _no_overlap_error(survey: LidarSurvey, centres_in_enu_m: Floats, max_range_m: float) -> EmptyResultError:
+    if swapped := list_swapped(survey, centres_in_enu_m, max_range_m):
+        return EmptyResultError(
+            "E-SCORE-03", "the LiDAR tiles and the flight do not overlap", where=str(swapped[0].path),
+            found="a tile with north before east", hint=SWAPPED_AXES,
+        )  # fmt: skip
     transforms = survey.transforms()
     boxes = [
         transforms[tile.crs_wkt].enu_from_crs(np.array([tile.minimum, tile.maximum]))

@@ -48,6 +48,7 @@ from pipeline.evaluation.reference_error import ReferenceAccuracy
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.images._recent_photos import RecentPhotos
 from pipeline.images.image_files import ImageFile
+from pipeline.refinement.control.open_ground import OpenGround
 from pipeline.refinement.control.reference_surface import is_held_out
 from schemas import SCORES
 
@@ -265,6 +266,8 @@ class ScoringJob:
     cameras_m: Floats | None = None  # (3,) the middle of all frames
     shared_depth_sigma: float = 0.0  # predicted, of the scale of all depths
     mounting_covariance: Floats | None = None  # (6, 6) replaces that of the poses, if these place the reference too
+    ground: OpenGround | None = None  # if only that is scored
+    false_ground: tuple[int, ...] = ()  # see `list_false_ground`
 
     @property
     def methods(self) -> tuple[str, ...]:
@@ -341,10 +344,12 @@ class _FrameShard:
             parts = job.parts.on_rig(views[len(views) // 2].pose.centre, job.mounting_covariance)
         points = parts.predict_cloud(self.points) if parts else self.points
         returns = [one for one in seen if isinstance(one, FrameReturns)]
-        cloud, m3c2 = job.cloud.score(points, near, returns, None, job.held_out_block_m)
+        cloud, m3c2 = job.cloud.score(points, near, returns, None, job.held_out_block_m, job.ground)
         out.cloud.append(cloud)
         out.m3c2.extend([m3c2] if m3c2 else [])
         own = points.select(job.cloud.find_own(points, returns, job.held_out_block_m))
+        if job.ground:
+            own = own.select(job.ground.contains(own.p_in_enu_m))
         out.by_class.extend(filter(None, [sample_class_errors(own, near)]))
         if registered is None:
             return [out]
@@ -368,7 +373,8 @@ class _FrameShard:
         frames = []
         tables = []
         for view, reference, own, depth_maps in zip(views, seen, mine, self.maps, strict=True):
-            scored = _scored_pixels(self.job, view, reference, own, depth_maps)
+            is_judged = _find_judged(self.job, view, own, removed)
+            scored = _scored_pixels(self.job, view, reference, own, depth_maps, is_judged)
             if removed:
                 scored = _reduce_sigmas(scored, view, removed)
             frame = FrameScore.of(view.frame_id, scored, self.job.max_range_m, len(own.pixels), len(reference.depth_m))
@@ -425,11 +431,25 @@ def _depth_maps(job: ScoringJob, views: Sequence[FrameView]) -> list[dict[str, S
     return [predict_depth_maps(job.baselines, job.images[view.frame_id]) for view in views]
 
 
+def _find_judged(job: ScoringJob, view: FrameView, mine: DepthSamples, removed: _RemovedShift | None) -> Bools:
+    """(n,) the pixels that the kind of the reference can judge. The first method with a depth gives their place."""
+    if job.ground is None:
+        return np.ones(len(mine.pixels), np.bool_)
+    depth_m = np.take_along_axis(mine.depth_m, np.isfinite(mine.depth_m).argmax(axis=1)[:, None], axis=1)
+    centre = view.pose.centre + (removed.moved_m if removed else 0.0)
+    return job.ground.contains(centre + (depth_m * view.camera.rays(mine.pixels)) @ view.pose.rotation.T)
+
+
 def _scored_pixels(
-    job: ScoringJob, view: FrameView, seen: FrameReference, mine: DepthSamples, maps: Mapping[str, Singles]
+    job: ScoringJob,
+    view: FrameView,
+    seen: FrameReference,
+    mine: DepthSamples,
+    maps: Mapping[str, Singles],
+    is_judged: Bools,
 ) -> ScoredPixels:
     reference = seen.depths_at(mine.pixels)
-    valid = reference.valid
+    valid = reference.valid & is_judged
     if job.shift is not None:
         valid = valid & ~on_control_points(mine.pixels, view, job.shift.control_m)
     if job.held_out_block_m:
@@ -541,11 +561,12 @@ def _score_shard(
 def run_metrics(job: ScoringJob, found: Scores) -> dict[str, Any]:
     """`methods`, `calibration`, `map`, `cloud`, `m3c2_ep` and `by_class` of metrics.json."""
     cloud = CloudSums.total(found.cloud)
+    has_classes = bool(job.cloud and job.cloud.has_classes)
     return {
         **depth_metrics(job.methods, found.frames, job.max_range_m),
         "cloud": cloud and cloud.metrics(),
         "m3c2_ep": m3c2_metrics(found.m3c2),
-        "by_class": class_metrics(found.by_class, has_own_classes=bool(job.cloud and job.cloud.has_classes)),
+        "by_class": class_metrics(found.by_class, has_own_classes=has_classes, false_ground=job.false_ground),
     }
 
 

@@ -1,4 +1,4 @@
-"""Tells surveys of the same ground apart by their dates, and connects the heights of one to those of a flight."""
+"""Chooses the tiles of one survey, by their place, kind and date, and connects their heights to those of a flight."""
 
 from __future__ import annotations
 
@@ -6,11 +6,13 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import date, timedelta
+from itertools import permutations
 
 import numpy as np
 from pyproj import CRS
 
 from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.facts import HeightModel
 from pipeline.engine.progress import list_first, pluralize
 from pipeline.engine.work import Work
 from pipeline.evaluation.lidar_store import LidarSurvey
@@ -18,7 +20,10 @@ from pipeline.geodesy.crs import crs_height_datum
 from pipeline.geodesy.vertical_datums import UNCONVERTIBLE
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.readers.lidar.decoding import read_survey_date, run_decoder
+from pipeline.readers.lidar.height_rasters import sample_raster
 from pipeline.readers.lidar.tiles import LidarTile
+from pipeline.readers.text.positions_crs import coordinate_units_m
+from pipeline.refinement.control.reference_surface import FEWEST_POINTS
 
 # The strips of one survey are flown within a season.
 _SEASON = timedelta(days=90)
@@ -28,6 +33,72 @@ _SAME_GROUND = 0.5
 _BUFFERS = 0.02
 # A survey competes by its date if it covers this share of what the widest one covers.
 _ENOUGH_COVER = 0.9
+# Rasters are compared at so many places, up to this distance around the map.
+_PROBES, _PROBE_MARGIN_M = 3000, 20.0
+# A DSM lies this far above its DTM at this share of the places,
+_OBJECT_M, _LEAST_OBJECTS = 1.0, 0.002
+# and as far below it at less than this share of those.
+_MOST_LOWER = 0.1
+SWAPPED_AXES = "x and y are swapped in it: write it again with east first"
+
+
+def select_near(work: Work, survey: LidarSurvey, places: Floats, reach_m: float) -> LidarSurvey:
+    """Keeps the tiles within reach of some places (n, 3). Beside such tiles, names those with swapped axes."""
+    near = survey.overlapping(places, reach_m)
+    if near and (swapped := list_swapped(survey, places, reach_m)):
+        survey = _set_aside(work, survey, swapped, SWAPPED_AXES)
+    return replace(survey, tiles=near)
+
+
+def list_swapped(survey: LidarSurvey, places: Floats, reach_m: float) -> list[LidarTile]:
+    """The tiles that lie within reach of some places (n, 3) only if their x and y are swapped."""
+    near = survey.overlapping(places, reach_m)
+    turned = {
+        replace(tile, minimum=_swap(tile.minimum), maximum=_swap(tile.maximum)): tile
+        for tile in survey.tiles
+        if tile not in near
+    }
+    return [turned[tile] for tile in replace(survey, tiles=tuple(turned)).overlapping(places, reach_m)]
+
+
+def _swap(corner: Sequence[float]) -> tuple[float, ...]:
+    x, y, z = corner
+    return y, x, z
+
+
+def choose_height_model(work: Work, survey: LidarSurvey, places: Floats, kind: HeightModel | None) -> LidarSurvey:
+    """Where a DSM and a DTM cover the same places (n, 3) of a map, keeps the DSM, or that of the stated kind."""
+    rasters = [tile for tile in survey.tiles if tile.is_raster]
+    if len(rasters) < 2:
+        return survey
+    lower, upper = places.min(axis=0) - _PROBE_MARGIN_M, places.max(axis=0) + _PROBE_MARGIN_M
+    probes = np.random.default_rng(0).uniform(lower, upper, (_PROBES, 3))
+    heights_m = {tile: _sample_heights(tile, survey.transform(tile.crs_wkt).crs_from_enu(probes)) for tile in rasters}
+    pairs = [(top, bare) for top, bare in permutations(rasters, 2) if _stands_on(heights_m[top], heights_m[bare])]
+    if not pairs:
+        return survey
+    tops, bares = ([*dict.fromkeys(some)] for some in zip(*pairs, strict=True))
+    of_tops, of_bares = (np.isfinite([heights_m[tile] for tile in some]).any(axis=0).sum() for some in (tops, bares))
+    takes_terrain = kind is HeightModel.TERRAIN or (kind is None and of_tops < _ENOUGH_COVER * of_bares)
+    kept, others = (bares, tops) if takes_terrain else (tops, bares)
+    used, other = ("terrain", "surface") if takes_terrain else ("surface", "terrain")
+    reason = f"a model of the {other} beside one of the {used}, which is used ({_name_tiles(kept)})"
+    return _set_aside(work, survey, [tile for tile in others if tile not in kept], reason)
+
+
+def _sample_heights(tile: LidarTile, in_crs: Floats) -> Floats:
+    """(n,) in metres, at places (n, 3); NaN where the raster has none."""
+    unit_m = coordinate_units_m(CRS(tile.crs_wkt))[1]
+    return unit_m * sample_raster(tile.path, in_crs[:, :2], unit_m)
+
+
+def _stands_on(top_m: Floats, bare_m: Floats) -> bool:
+    """Whether the first heights (n,) are the second ones with houses or trees on them."""
+    above_m = top_m - bare_m
+    if len(above_m := above_m[np.isfinite(above_m)]) < FEWEST_POINTS:
+        return False
+    higher, lower = np.mean(above_m > _OBJECT_M), np.mean(above_m < -_OBJECT_M)
+    return bool(higher > _LEAST_OBJECTS and lower < _MOST_LOWER * higher and above_m.min() < _OBJECT_M)
 
 
 def choose_survey(work: Work, survey: LidarSurvey, places: Floats, flown: date | None) -> LidarSurvey:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from dataclasses import asdict
 from typing import Any
@@ -10,7 +11,7 @@ import numpy as np
 from pyproj import CRS
 
 from pipeline.engine.errors import MissingInformationError
-from pipeline.engine.facts import Conversion, Json
+from pipeline.engine.facts import Conversion, Json, RoughConversion
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import AUTO_DATUM
 from pipeline.geodesy.map_datum import frame_at
@@ -22,6 +23,8 @@ from pipeline.geodesy.vertical_datums import GeoidSetting
 CONVERSION = "conversion"
 # Versions of PROJ agree much better than this.
 _SAME_M = 0.01
+# The accuracy of a conversion that states none, such as one with the geoid of another datum.
+_UNSTATED_M = 1.0
 
 
 def rerun_command(stage: str) -> str:
@@ -91,6 +94,21 @@ def conversion_warnings(transform: CrsTransform, again: str, control: Conversion
                 f"PROJ knows no datum shift to the CRS ({operation.assumed_datum}), so none is applied. This is right "
                 "if the positions are in the same datum; otherwise they can be a metre or more off"
             )
+
+
+def find_rough_conversion(transform: CrsTransform, control: Conversion | Json | None = None) -> RoughConversion | None:
+    """The error that missing grids leave in a conversion; None if it lacks none. See `conversion_warnings`."""
+    control = None if control is None else Conversion.of(control)
+    in_plan = [] if shares_datum(transform.crs, control) else [transform.operation]
+    geoids = () if control and control.height_datum == transform.crs_datum else transform.geoids
+    in_height = [geoid.operation(transform.frame) for geoid in geoids]
+    level_m, up_m = (
+        math.hypot(*(one.accuracy_m or _UNSTATED_M for one in operations if one.missing_grids))
+        for operations in (in_plan, in_height)
+    )
+    grids = [grid for operation in (*in_plan, *in_height) for grid in operation.missing_grids]
+    # EPSG states the accuracy of a position, which has two axes.
+    return RoughConversion(grids=[*dict.fromkeys(grids)], sigma_m=[level_m / math.sqrt(2.0), up_m]) if grids else None
 
 
 def map_warnings(transform: CrsTransform, again: str, control: Conversion | Json | None) -> Iterator[str]:

@@ -102,7 +102,8 @@ def summarize_refinement(pairs: str, mode: str, facts: RefineFacts, parameters: 
     if control := facts.control_points:
         text += f"; control points {_px(control.rms_before_px)} as logged, {_px(control.rms_after_px)} refined"
     if tied := facts.reference:
-        text += f"; tied to the reference at {tied.points:,} points, "
+        kind = f" ({tied.kind})" if tied.kind else ""
+        text += f"; tied to the reference{kind} at {tied.points:,} points, "
         text += "which moves the map by {:+.2f} m east, {:+.2f} m north, {:+.2f} m up".format(*tied.shift_m)
     if mode != FLIGHT:
         return f"{text} ({facts.share_of_pairs_refined:.0%} of the pairs; the others keep their logged poses)"

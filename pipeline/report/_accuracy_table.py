@@ -9,9 +9,9 @@ from pipeline.engine._references import Quantity, find_reference_kind
 from pipeline.engine._rounding import format_estimate, format_metres, format_share
 from pipeline.engine.assessment import Assessment, Evidence, has_place
 from pipeline.engine.facts import MapRegistration, RunFacts
-from pipeline.engine.findings import LEAST_SCORED, can_judge_shape, describe_small_score, find_loose_placement
+from pipeline.engine.findings import LEAST_SCORED, can_judge_shape, find_loose_placement, is_score_of_part
 from pipeline.engine.progress import list_first, pluralize
-from pipeline.engine.registration_words import describe_doming, describe_parameters
+from pipeline.engine.registration_words import describe_doming, describe_open_ground, describe_parameters
 from pipeline.engine.remarks import find_loose_piece
 
 # An error of the whole map above this many times the one within it is worth some advice.
@@ -141,22 +141,32 @@ def _describe_shift(facts: RunFacts, found: Assessment) -> str:
     registered = facts.score.registration or MapRegistration()
     if (kind := find_reference_kind(facts.score)).mounting:
         return f"The {kind.name} move with the camera: they show no place or shape."
-    subject = "The compared part" if describe_small_score(facts) else "The map"
+    subject = "The compared part" if is_score_of_part(facts) else "The map"
     texts = [*describe_parameters(registered, is_brief=True).values()]
     if (shift := found.height_shift) and not registered.up_m:
         texts.append(f"{shift} too {'high' if shift.value > 0.0 else 'low'}")
     sentences = [f"{subject} is {', '.join(texts)}."] if texts else []
-    if registered and (missing := [axis for axis in ("east", "north") if not getattr(registered, f"{axis}_m")]):
+    if (
+        registered
+        and not registered.problem
+        and (missing := [axis for axis in ("east", "north") if not getattr(registered, f"{axis}_m")])
+    ):
         sentences.append(f"The reference does not determine the shift {' and '.join(missing)}.")
+    if texts and (rough := facts.score.rough_conversion):
+        sentences.append(f"Without the grid {list_first(rough.grids)}, the reference has only a rough place.")
     return " ".join(sentences)
 
 
 def _describe_reference(facts: RunFacts) -> Iterator[AccuracyNote]:
     score = facts.score
     fit = facts.refine.reference
-    if score.scored_share is not None:
-        where = ", in blocks that did not place the map" if fit else ""
-        text = f"{_percent(score.scored_share)} of the points were compared with the reference{where}."
+    where = ", in blocks that did not place the map" if fit else ""
+    if score.is_terrain and score.scored_share:
+        ground = describe_open_ground(score.registration or MapRegistration())
+        yield AccuracyNote("Checks", f"The reference is terrain: {ground}. Only open ground is compared{where}.")
+    elif score.scored_share:
+        kind = ", a surface" if score.lidar_kind else ""
+        text = f"{_percent(score.scored_share)} of the points were compared with the reference{kind}{where}."
         if (registered := score.registration) and registered.measured_share and score.heights:
             text += f" Heights are measured at the {_percent(registered.measured_share)} on ground and roofs."
         yield AccuracyNote("Checks", text)
@@ -172,6 +182,7 @@ def _describe_reference(facts: RunFacts) -> Iterator[AccuracyNote]:
         yield AccuracyNote("Checks", "Only crowns could be compared. They show neither tilt nor shape.")
     elif score.heights and can_judge_shape(facts):
         where = " on ground and roofs" if score.registration and score.registration.noise_m else ""
+        where = " on open ground" if score.is_terrain else where
         wrong = _percent(score.heights.wrong_share)
         text = f"{wrong} of the heights{where} are off by more than 1 m within the map."
         yield AccuracyNote("Outliers", text, is_detail=True)

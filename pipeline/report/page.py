@@ -241,6 +241,7 @@ def control_tables(facts: RunFacts) -> Iterator[ReportTable]:
     if fit:
         checked = f"{format_number(fit.check_rmse_m)} m at {fit.check_points:,} points (RMSE)"
         found = (
+            ("Kind of the reference", fit.kind or MISSING),
             ("Shift of the map: east, north, up", ", ".join(f"{format_signed(m)} m" for m in fit.shift_m)),
             ("Tilt and doming removed", f"{format_number(fit.bend_m)} m (RMS)"),
             ("Points in the adjustment", f"{fit.points:,}"),

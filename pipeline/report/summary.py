@@ -45,6 +45,13 @@ class Card:
 
 # A line of a panel: its name and its text.
 Line = tuple[str, str]
+# By `truth.kind`. Earlier versions had one kind of tiles.
+_REFERENCES = {
+    "surface": "LiDAR tiles of the surface",
+    "terrain": "a terrain model, compared only on open ground",
+    "tiles": "LiDAR tiles",
+    "sweeps": "LiDAR of the same flight",
+}
 _WITHOUT_SHIFT = "without the map's shift"
 _MOST_TILES = 8  # metrics.json names all
 
@@ -114,7 +121,7 @@ def headline(numbers: Numbers) -> list[Card]:
         Card(f"{n} / {flown['frames']}", what),
         Card(format_number(points["n"]), "sparse points" if "dense" in numbers["came_out"] else "points", density),
     ]
-    if unusable or good is None:
+    if unusable or good is None or (good["truth"] and not good["truth"].get("n_with_reference", 1)):
         return cards
     return [*cards, *_list_depth_cards(good)]
 
@@ -212,7 +219,7 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
         return
     if truth := good["truth"]:
         met = f"{format_number(truth['n_with_reference'])} of {format_number(truth['n_matches'])} matches compared"
-        kind = {"tiles": "LiDAR tiles", "sweeps": "LiDAR of the same flight"}.get(truth["kind"], truth["kind"])
+        kind = _REFERENCES.get(truth["kind"], truth["kind"])
         met += ", only in blocks that did not tie the map" if truth.get("held_out_block_m") else ""
         if removed_m := truth.get("height_removed_m"):
             met += f"; its heights were moved by {removed_m:+.2f} m, to those of the map"

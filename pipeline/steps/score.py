@@ -10,23 +10,26 @@ from typing import Any
 import numpy as np
 
 from pipeline.engine.errors import EmptyResultError
-from pipeline.engine.facts import BaselineModel, CheckpointErrors, ScoreFacts, require
+from pipeline.engine.facts import BaselineModel, CheckpointErrors, HeightModel, RoughConversion, ScoreFacts, require
 from pipeline.engine.work import Work
 from pipeline.evaluation.baseline_models import BaselineOptions
 from pipeline.evaluation.cloud_comparison import FusedPointIndex
 from pipeline.evaluation.coverage import TileAccount, measure_coverage
 from pipeline.evaluation.depth_samples import MapSampleSource
 from pipeline.evaluation.lidar_store import LidarSurvey
+from pipeline.evaluation.map_errors import add_conversion_error
 from pipeline.evaluation.reference import DepthImages, FrameView, LidarReference
 from pipeline.evaluation.scoring import ScoringJob, reference_metrics, run_metrics, score_run, share_behind
 from pipeline.points.geoparquet import PointDataset
 from pipeline.refinement.control.limits import LEVEL_PER_VERTICAL
+from pipeline.refinement.control.open_ground import OpenGround
 from pipeline.refinement.control.registration import USUAL_LIDAR_M
 from pipeline.steps._comparison import DepthComparison, measure_depths, measure_heights
 from pipeline.steps._registration import (
     DeliveredMap,
     RegisteredMap,
     join_heights,
+    lacks_zero,
     load_predicted_parts,
     register_points,
 )
@@ -66,6 +69,8 @@ class ScoreInputs:
     at_control: Mapping[str, Any] = field(default_factory=dict)
     unshifted_checkpoints: Mapping[str, Any] | None = None
     dense: DenseResults | None = None
+    tied_kind: HeightModel | None = None  # of these tiles, if the map is tied to them
+    rough_conversion: RoughConversion | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +81,7 @@ class ScoreOptions:
     lidar_sigma_m: float | None = None
     max_range_m: float | str = "auto"
     correspondence: str = "sparse"
+    lidar_kind: str = "auto"
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,9 +123,19 @@ def _register(inputs: ScoreInputs, options: ScoreOptions) -> _Alignment:
         inputs.views,
         options.lidar_sigma_m,
         inputs.job.held_out_block_m,
+        inputs.tied_kind if options.lidar_kind == "auto" else HeightModel(options.lidar_kind),
     )
+    if inputs.rough_conversion:
+        registered = replace(registered, errors=add_conversion_error(registered.errors, inputs.rough_conversion))
     facts = ScoreFacts(registration=registered.errors, shared_depth_sigma=inputs.shared_depth_sigma)
     if isinstance(reference, LidarReference) and inputs.tiles:
+        if lacks_zero(registered, inputs.tiles):
+            registered = replace(registered, ground=OpenGround.nowhere())
+        facts |= ScoreFacts(
+            lidar_kind=registered.kind.value if inputs.account else None,
+            covered_share=registered.covered_share if registered.ground else None,
+            rough_conversion=inputs.rough_conversion,
+        )
         facts |= join_heights(inputs.delivered, registered, reference, inputs.tiles, inputs.views, shift)
         reference = reference.raised(facts.height_removed_m)
     if options.find_shift:
@@ -143,6 +159,8 @@ def _align_job(
         middle_m=registered.fit.middle_m if registered.fit else None,
         cameras_m=np.mean([view.pose.centre for view in views], axis=0),
         shared_depth_sigma=heights.shared_depth_sigma or 0.0,
+        ground=registered.ground,
+        false_ground=registered.false_ground,
     )
 
 
@@ -150,7 +168,7 @@ def _compare(inputs: ScoreInputs, options: ScoreOptions, job: ScoringJob, folder
     """Projects the reference into each photo, and compares the depths of all methods on the same pixels."""
     folder.mkdir(parents=True, exist_ok=True)
     comparison = DepthComparison.of(job, score_run(work, job, inputs.views, folder, _size_shards(inputs, options)))
-    if not comparison.n_scored:
+    if not (comparison.n_scored or job.ground):
         n_visible = sum(frame.n_visible for frame in comparison.at_control.frames)
         raise _no_reference_error(options, job.reference, comparison.n_matches, n_visible)
     return comparison
@@ -187,12 +205,14 @@ def _summarise(
     along_rays = measure_depths(comparison, alignment.registered)
     metrics = _list_metrics(inputs, options, alignment, comparison, along_rays)
     lidar_sigma_m = options.lidar_sigma_m or USUAL_LIDAR_M
+    # Without a common zero, the reference may lie out of sight.
+    has_zero = bool(comparison.n_scored)
     facts = ScoreFacts(
         correspondence=options.correspondence,
         baselines={model.baseline: BaselineModel.of(model.provenance) for model in job.baselines.models} or None,
         matches=comparison.n_matches,
         matches_with_reference=comparison.n_scored,
-        frames_that_see_no_truth=[frame.frame_id for frame in frames if not frame.n_visible],
+        frames_that_see_no_truth=[frame.frame_id for frame in frames if not frame.n_visible and has_zero],
         heights=measure_heights(comparison.delivered, comparison.registered, alignment.registered),
         within_2_sigma=(metrics["registered"] or metrics)["calibration"]["within_2_sigma"],
         reference_sigma_m=[LEVEL_PER_VERTICAL * lidar_sigma_m, lidar_sigma_m],
@@ -241,9 +261,10 @@ def _describe_truth(
     inputs: ScoreInputs, options: ScoreOptions, alignment: _Alignment, comparison: DepthComparison
 ) -> dict[str, Any]:
     job = alignment.job
-    lidar_kind = "tiles" if inputs.account else "sweeps"
+    source = "tiles" if inputs.account else "sweeps" if inputs.tiles else "depth images"
     truth = {
-        "kind": lidar_kind if inputs.tiles else "depth images",
+        "kind": alignment.facts.lidar_kind or source,
+        "source": source,
         "correspondence": options.correspondence,
         "max_range_m": job.reference.max_range_m,
         "height_removed_m": alignment.facts.height_removed_m,

@@ -11,6 +11,7 @@ import typer
 from pipeline.engine._rounding import format_estimate
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import MissingInformationError, UsageError, quote
+from pipeline.engine.facts import HeightModel
 from pipeline.engine.lengths import check_unit
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.progress import say
@@ -103,6 +104,8 @@ def write_comparison(
         "before": str(before.absolute()),
         "after": str(after.absolute()),
         "points": "dense" if dense else "sparse",
+        # The first map is the reference of the second, and has all that stands on the ground.
+        "reference_kind": HeightModel.SURFACE.value,
         "compared_m2": compared_m2,
         "changed_m2": changed_m2,
         "significant_sigmas": SIGNIFICANT,

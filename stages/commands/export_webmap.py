@@ -155,7 +155,8 @@ def _find_lidar_settings(job: ExportJob, run: RunData) -> ScoreConfig | None:
 
 def _load_lidar(job: ExportJob, run: RunData) -> LidarDistances | None:
     """The returns as `score` reads them."""
-    if not (config := _find_lidar_settings(job, run)):
+    # Without a scored depth, the map and the reference may have different zeros.
+    if not (config := _find_lidar_settings(job, run)) or not run.recorded.score.matches_with_reference:
         return None
     folder = job.provenance.run
     configuration = stored_configuration(folder)
@@ -166,6 +167,7 @@ def _load_lidar(job: ExportJob, run: RunData) -> LidarDistances | None:
         reference, _ = load_lidar_reference(
             context, config.lidar, config.lidar_height_datum, load_frame_views(context, set(run.mapped)),
             resolve_range(context, config.max_range_m), 0.0, config.lidar_crs, config.lidar_classes,
+            kind=config.lidar_kind,
         )  # fmt: skip
     reference = reference.raised(folder.facts.score.height_removed_m)
     is_tied = folder.facts.refine.reference is not None

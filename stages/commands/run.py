@@ -219,7 +219,7 @@ def _tie_sections(reference: str, lidar: str | None, layers: list[tuple[str, Sec
     if lidar:
         return {"refine": tie}
     given = {key: value for _, layer in layers for name in sections for key, value in layer.get(name, {}).items()}
-    for what in ("crs", "height_datum", "classes", "sigma_m"):
+    for what in ("crs", "height_datum", "kind", "classes", "sigma_m"):
         if (value := given.get(f"reference_{what}") or given.get(f"lidar_{what}")) is not None:
             tie[f"reference_{what}"] = score[f"lidar_{what}"] = value
     return {"refine": tie, "score": score}

@@ -9,16 +9,18 @@ import numpy as np
 from pyproj import CRS
 
 from pipeline.engine.errors import EmptyResultError
-from pipeline.engine.facts import Conversion, IngestFacts, PairFacts, RefineFacts, require
+from pipeline.engine.facts import Conversion, HeightModel, IngestFacts, PairFacts, RefineFacts, require
 from pipeline.engine.stage import Context
 from pipeline.evaluation.coverage import TileAccount
 from pipeline.evaluation.lidar_store import LidarSurvey, store_returns
-from pipeline.evaluation.surveys import choose_survey
+from pipeline.evaluation.return_classes import has_only_ground, list_false_ground
+from pipeline.evaluation.surveys import SWAPPED_AXES, choose_height_model, choose_survey, list_swapped, select_near
 from pipeline.flight import Flight
 from pipeline.geodesy.conversion_record import record_conversion
 from pipeline.geodesy.crs import CrsTransform, crs_height_datum
 from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_datum
 from pipeline.geodesy.vertical_datums import CONTROL, GeoidSetting
+from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.reference_tiles import (
     name_reference_keys,
     read_reference_set,
@@ -30,7 +32,7 @@ from pipeline.readers.lidar._kept_returns import KeptReturns
 from pipeline.readers.lidar.tile_sets import check_extents
 from pipeline.readers.lidar.tiles import LidarTile
 from pipeline.readers.remote_copies import copy_remote_files
-from pipeline.refinement.control.reference_surface import FEWEST_POINTS, ReferenceSurface
+from pipeline.refinement.control.reference_surface import FEWEST_POINTS, ReferenceSurface, SurveyTraits
 from pipeline.refinement.control.surface_shift import SEARCH_M
 from stages.runs._own_exports import without_own_exports
 from stages.runs.loading import load_date
@@ -58,6 +60,7 @@ def _place_tiles(tiles: tuple[LidarTile, ...], facts: IngestFacts, geoid: GeoidS
 def load_reference_surface(context: Context, config: RefineConfig, log: Flight) -> ReferenceSurface:
     """The surface near a flight. It gives the map its datum, unless control points have done so."""
     account = _read_tiles(context, config)
+    kind = None if config.reference_kind == "auto" else HeightModel(config.reference_kind)
     facts, geoid = context.facts_of(IngestFacts), context.setting("ingest.geoid")
     distances = require(context.facts_of(PairFacts).distances)
     distance_m = distances.scene_m or distances.farthest_m / _REACH
@@ -66,11 +69,13 @@ def load_reference_surface(context: Context, config: RefineConfig, log: Flight) 
     of_control = RefineFacts.of(context.recorded_facts).map_datum
     datum = of_control or reference_datum(account.found.tiles[0], facts, geoid)
     in_plan = replace(_place_tiles(account.found.tiles, with_map_datum(facts, datum), geoid), keeps_heights=True)
-    if not (tiles := in_plan.overlapping(centres, reach_m)):
-        raise _other_place_error(in_plan, reach_m)
+    chosen = select_near(context, in_plan, centres, reach_m)
+    if not chosen.tiles:
+        raise _other_place_error(in_plan, centres, reach_m)
     # The scene lies ahead of the cameras.
     places = centres + distance_m * np.array([pose.rotation[:, 2] for pose in log.logged_poses.values()])
-    chosen = choose_survey(context, replace(in_plan, tiles=tiles), places, load_date(context))
+    chosen = choose_height_model(context, chosen, places, kind)
+    chosen = choose_survey(context, chosen, places, load_date(context))
     tiles = chosen.tiles
     datum = of_control or reference_datum(tiles[0], facts, geoid)
     survey = _place_tiles(tiles, with_map_datum(facts, datum), geoid)
@@ -92,10 +97,13 @@ def load_reference_surface(context: Context, config: RefineConfig, log: Flight) 
         survey = replace(survey, tiles=near, set_aside=chosen.set_aside)
         kept = KeptReturns(context.cache, is_filled="score" in context.configuration.sections)
         store = store_returns(context, survey, centres, reach_m, folder, focal_px, distance_m / 2.0, kept)
-    if len(returns := store.near_cameras(centres, reach_m)) < FEWEST_POINTS:
-        raise _other_place_error(survey, reach_m)
+    returns, classes = store.read_near(centres, reach_m)
+    if len(returns) < FEWEST_POINTS:
+        raise _other_place_error(survey, centres, reach_m)
     context.record_facts(RefineFacts(reference_tiles=account.list_tiles(store), unused_inputs=account.unused))
-    return ReferenceSurface(returns, config.reference_sigma_m, distance_m, is_laser=True)
+    is_bare = has_only_ground(classes, list_false_ground(returns, classes))
+    traits = SurveyTraits(kind, any(tile.is_raster for tile in tiles), is_bare)
+    return ReferenceSurface(returns, config.reference_sigma_m, distance_m, is_laser=True, traits=traits)
 
 
 def _read_tiles(context: Context, config: RefineConfig) -> TileAccount:
@@ -113,16 +121,14 @@ def _read_tiles(context: Context, config: RefineConfig) -> TileAccount:
     return account
 
 
-def _other_place_error(survey: LidarSurvey, reach_m: float) -> EmptyResultError:
+def _other_place_error(survey: LidarSurvey, centres: Floats, reach_m: float) -> EmptyResultError:
     transforms = survey.transforms()
     middles = [transforms[one.crs_wkt].enu_from_crs(np.mean([one.minimum, one.maximum], 0)) for one in survey.tiles]
     away_m = np.min(np.nan_to_num(np.linalg.norm(middles, axis=1), nan=np.inf))
-    flights = [transforms[one.crs_wkt].crs_from_enu(np.zeros(3)) for one in survey.tiles]
-    is_swapped = any(one.overlaps(at[[1, 0, 2]], at[[1, 0, 2]]) for one, at in zip(survey.tiles, flights, strict=True))
     return EmptyResultError(
         "E-REFERENCE-01", "the reference is of another place: it does not cover the map", where="refine.reference",
         found=f"the middle of the nearest tile is {away_m / 1000.0:.1f} km from the flight",
         expected=f"heights within {reach_m:.0f} m of the cameras",
-        hint="x and y are swapped in it: write it again with east first" if is_swapped
+        hint=SWAPPED_AXES if list_swapped(survey, centres, reach_m)
         else "give the tiles of this site, and check their CRS",
     )  # fmt: skip

@@ -91,7 +91,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        36,
+        37,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -195,7 +195,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        24,
+        25,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
@@ -221,7 +221,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        29,
+        30,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", PRODUCTS["surface"], "scores", "sensitivity"),

@@ -11,7 +11,16 @@ from typing import Any
 import numpy as np
 
 from pipeline.depth.estimation import DepthLimits
-from pipeline.engine.facts import NAMED_TILES, OWN_SWEEPS, DepthFacts, RefineFacts, ScoreFacts, TileState
+from pipeline.engine.facts import (
+    NAMED_TILES,
+    OWN_SWEEPS,
+    DepthFacts,
+    HeightModel,
+    RefineFacts,
+    RoughConversion,
+    ScoreFacts,
+    TileState,
+)
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.stage import Context
 from pipeline.evaluation.checkpoints import ReferenceShift, control_metrics, fit_reference_shift
@@ -36,7 +45,12 @@ from pipeline.evaluation.reference import (
 )
 from pipeline.evaluation.surveys import connect_heights
 from pipeline.flight import frame_covariances_from_table, numpy_column, relative_poses_from_table
-from pipeline.geodesy.conversion_record import check_same_conversion, conversion_warnings, rerun_command
+from pipeline.geodesy.conversion_record import (
+    check_same_conversion,
+    conversion_warnings,
+    find_rough_conversion,
+    rerun_command,
+)
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid
 from pipeline.geometry.epipolar import EpipolarTolerance
@@ -156,10 +170,11 @@ def load_lidar_reference(
     crs: str | None = None,
     classes: tuple[int, ...] = (),
     account: TileAccount | None = None,
+    kind: str = "auto",
 ) -> tuple[LidarReference, LidarSurvey]:
     """The reference from LiDAR tiles, or without `lidar` from the sweeps of the run, and the tiles near the flight.
 
-    `account` is that of `read_tiles`, if the caller has it.
+    `account` is that of `read_tiles`, if the caller has it. `kind` is `score.lidar_kind`.
     """
     if lidar is None:
         survey = _load_sweeps(context)
@@ -171,7 +186,8 @@ def load_lidar_reference(
     survey = replace(survey, has_map_heights=_has_tied_map(context, survey))
     area = locate_map(load_match_samples(context), views, max_range_m) if survey.from_above else None
     flown, kept = load_date(context), KeptReturns(context.folder.cache)
-    reference, near = build_lidar_reference(context, survey, views, max_range_m, margin_m, area, flown, kept)
+    stated = find_tied_kind(context, survey) if kind == "auto" else HeightModel(kind)
+    reference, near = build_lidar_reference(context, survey, views, max_range_m, margin_m, area, flown, kept, stated)
     _warn_of_conversions(context, near)
     facts = ScoreFacts(
         lidar=OWN_SWEEPS if lidar is None else NAMED_TILES,
@@ -183,6 +199,20 @@ def load_lidar_reference(
     )
     context.record_facts(facts)
     return reference, near
+
+
+def find_tied_kind(context: Context, survey: LidarSurvey | None) -> HeightModel | None:
+    """The kind that the tie has found, if the map is tied to these tiles."""
+    tie = context.facts_of(RefineFacts).reference
+    return HeightModel(tie.kind) if tie and tie.kind and survey and _has_tied_map(context, survey) else None
+
+
+def load_rough_conversion(context: Context, survey: LidarSurvey | None) -> RoughConversion | None:
+    """What missing grids do to the conversion of the tiles."""
+    transforms = survey.transforms().values() if survey else ()
+    control = load_control_conversion(context)
+    found = (find_rough_conversion(one, control) for one in transforms if isinstance(one, CrsTransform))
+    return next(filter(None, found), None)
 
 
 def _has_tied_map(context: Context, survey: LidarSurvey) -> bool:

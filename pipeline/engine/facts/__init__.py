@@ -40,6 +40,7 @@ from pipeline.engine.facts._refine import (
     CheckpointErrors,
     ControlFit,
     FlightShift,
+    HeightModel,
     LengthFit,
     LengthResidual,
     ObservationGroup,
@@ -62,6 +63,7 @@ from pipeline.engine.facts._run import RunFacts
 from pipeline.engine.facts._score import (
     NAMED_TILES,
     NO_FIT,
+    NO_GROUND,
     OWN_SWEEPS,
     BaselineModel,
     ErrorCheck,
@@ -70,6 +72,7 @@ from pipeline.engine.facts._score import (
     HeightErrors,
     MapRegistration,
     RemainingErrors,
+    RoughConversion,
     ScoreFacts,
     SensitivityFacts,
 )
@@ -77,6 +80,7 @@ from pipeline.engine.facts._score import (
 __all__ = [
     "NAMED_TILES",
     "NO_FIT",
+    "NO_GROUND",
     "OWN_SWEEPS",
     "BaselineModel",
     "Cause",
@@ -98,6 +102,7 @@ __all__ = [
     "FlownCoverage",
     "FuseFacts",
     "HeightErrors",
+    "HeightModel",
     "IngestFacts",
     "Json",
     "LengthFit",
@@ -131,6 +136,7 @@ __all__ = [
     "ReportFacts",
     "RigConflict",
     "RigidMount",
+    "RoughConversion",
     "RunFacts",
     "ScoreFacts",
     "SensitivityFacts",

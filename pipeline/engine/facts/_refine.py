@@ -116,6 +116,13 @@ class SimilarityErrors(Facts):
     shift_sigma_m: Sequence[float]
 
 
+class HeightModel(StrEnum):
+    """The kind of a reference: what its heights are those of."""
+
+    SURFACE = "surface"  # with houses and trees
+    TERRAIN = "terrain"  # bare earth
+
+
 class ReferenceFit(Facts):
     """How a map fits the surface that it is tied to; see `ReferenceControl`."""
 
@@ -129,6 +136,7 @@ class ReferenceFit(Facts):
     check_points: int = 0  # on unchanged ground in the blocks that were held out
     check_rmse_m: float | None = None  # of their heights
     check: SimilarityErrors | None = None  # in these blocks, with their walls
+    kind: str | None = None  # a `HeightModel`; None in runs of earlier versions
 
 
 class TileState(StrEnum):

@@ -28,7 +28,7 @@ from pipeline.engine.manifests import PRODUCTS, replaced_inputs
 
 _MEASURED_ERRORS = (
     "heights", "within_2_sigma", "registration", "checkpoints", "scored_share", "height_zero", "height_gap_cause",
-    "depth", "relative_depth", "depth_scale",
+    "depth", "relative_depth", "depth_scale", "covered_share",
 )  # fmt: skip
 
 

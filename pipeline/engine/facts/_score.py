@@ -9,7 +9,7 @@ from pydantic import Field
 
 from pipeline.engine.facts._ingest import UnusedInputs
 from pipeline.engine.facts._records import Facts, Json, StageFacts
-from pipeline.engine.facts._refine import CheckpointErrors
+from pipeline.engine.facts._refine import CheckpointErrors, HeightModel
 
 
 class HeightErrors(Facts):
@@ -85,6 +85,9 @@ class MapRegistration(Facts):
     ground_span: float | None = None  # the same for those on ground and roofs
     within_bound_m: float | None = None  # see `bound_within_error`
     is_steep: bool | None = None  # True if steep faces, and not crowns, are why no ground or roofs were compared
+    open_share: float | None = None  # against terrain: the share of the map's points on open ground
+    under_share: float | None = None  # and of those far under the ground, which are gross errors
+    n_under: int | None = None
     problem: str | None = None  # why the map is not registered
 
     @property
@@ -96,6 +99,13 @@ class MapRegistration(Facts):
     def compared(self) -> str:
         """What map and reference have in common."""
         return "steep ground" if self.is_steep else "crowns" if self.is_by_crowns else "ground"
+
+
+class RoughConversion(Facts):
+    """A conversion to the datum of a reference that lacks its grid."""
+
+    grids: Sequence[str]  # the missing files
+    sigma_m: Sequence[float]  # of the conversion that was used: along each horizontal axis, and vertical
 
 
 class BaselineModel(Facts):
@@ -116,6 +126,8 @@ class ScoreFacts(StageFacts):
     scan_per_photo: bool = False
     is_aerial: bool = True  # False for LiDAR in the frame of the poses
     has_rasters: bool = False
+    lidar_kind: str | None = None  # a `HeightModel`; None for a reference on board
+    rough_conversion: RoughConversion | None = None
     depth_images: dict[str, Any] | None = None
     correspondence: str | None = None
     baselines: dict[str, BaselineModel] | None = None
@@ -135,6 +147,7 @@ class ScoreFacts(StageFacts):
     reference_sigma_m: Sequence[float] = (0.0, 0.0)  # of the place of the tiles: horizontal and vertical
     scored_share: float | None = None  # of the points
     no_reference_share: float | None = None  # likewise
+    covered_share: float | None = None  # of the map that the tiles span, if they can judge only some of its points
     height_removed_m: float = 0.0  # by which the tiles were raised; only `registration` includes it
     height_zero: Estimate | None = None  # of the map in the tiles, m, if no datum connects their heights
     shared_depth_sigma: float | None = None  # predicted, of the share by which all depths are off
@@ -146,9 +159,15 @@ class ScoreFacts(StageFacts):
         """Whether the poses of the flight place the reference, so that it shares the shift of the map."""
         return self.lidar == OWN_SWEEPS or self.scan_per_photo or (self.lidar is None and self.depth_images is not None)
 
+    @property
+    def is_terrain(self) -> bool:
+        """Whether only open ground was compared."""
+        return self.lidar_kind == HeightModel.TERRAIN
+
 
 SCORE_WITH_DRAWS = 22  # this version of the stage gave plants and walls random errors of their predicted size
 NO_FIT = "too little of the ground and roofs fits the reference"
+NO_GROUND = "the photos show too little ground"
 OWN_SWEEPS = "the run's own sweeps"
 NAMED_TILES = "tiles named"
 

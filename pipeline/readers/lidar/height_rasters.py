@@ -21,6 +21,7 @@ from pipeline.engine.library_warnings import ignore_warnings
 from pipeline.geodesy.enu import IdentityTransform
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.readers.files import TILE_SUFFIXES
+from pipeline.readers.lidar._xyz_grids import is_xyz_grid, read_xyz_grid
 from pipeline.readers.lidar.tiles import LidarTile, check_local_crs, complete_crs, has_heights, read_tile
 from pipeline.readers.text.positions_crs import coordinate_units_m
 from pipeline.readers.text.text_table import is_impossible_height
@@ -30,7 +31,7 @@ from pipeline.readers.text.typed_text import LENGTHS, plain_name
 _DRIVERS = [
     "GTiff", "AAIGrid", "GRASSASCIIGrid", "HFA", "AIG", "EHdr", "ENVI", "USGSDEM", "DTED", "SRTMHGT", "JP2OpenJPEG",
     "PNG", "netCDF", "BAG", "GPKG", "GSAG", "GSBG", "GS7BG", "SAGA", "RST", "RRASTER", "BT", "HF2", "ZMap", "GXF",
-    "SIGDEM", "NWT_GRD", "Terragen", "Leveller", "XYZ",
+    "SIGDEM", "NWT_GRD", "Terragen", "Leveller",
 ]  # fmt: skip
 # Of a larger area, only every second or third cell is read.
 _MOST_CELLS = 4_000_000
@@ -202,6 +203,10 @@ def _open_raster(path: Path) -> Iterator[Any]:
     for beside in (Path(f"{path}.{end}") for end in ("msk", "MSK", "ovr", "OVR")):
         if _magic(beside)[:2] not in {b"", b"II", b"MM"}:
             raise _unreadable_error(path, f"{beside.name} is no TIFF", "move that file away")
+    if is_xyz_grid(path):
+        with _open_xyz_grid(path) as raster:
+            yield raster
+        return
     try:
         with (
             ignore_warnings(rasterio.errors.NotGeoreferencedWarning),
@@ -214,6 +219,24 @@ def _open_raster(path: Path) -> Iterator[Any]:
     except rasterio.errors.RasterioError as error:
         hint = "unpack an archive; of a VRT, give the rasters that it lists; convert other formats to GeoTIFF"
         raise _unreadable_error(path, str(error), hint) from error
+
+
+@contextmanager
+def _open_xyz_grid(path: Path) -> Iterator[Any]:
+    """GDAL's own driver needs the lines in certain orders, and takes gaps for zeros."""
+    import rasterio  # noqa: PLC0415 - slow
+
+    grid = read_xyz_grid(path)
+    rows, columns = grid.heights.shape
+    transform = rasterio.Affine(grid.cell[0], 0.0, grid.west, 0.0, -grid.cell[1], grid.north)
+    with (
+        rasterio.Env(GTIFF_REPORT_COMPD_CS=True),
+        rasterio.open(
+            "", "w+", "MEM", columns, rows, 1, dtype="float64", crs=grid.crs_wkt, transform=transform, nodata=np.nan
+        ) as raster,
+    ):
+        raster.write(grid.heights, 1)
+        yield raster
 
 
 def _unreadable_error(path: Path, found: str, hint: str = "give a model of the terrain or surface") -> InputError:

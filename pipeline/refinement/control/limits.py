@@ -20,3 +20,11 @@ LEAST_UNCHANGED = 0.5
 """The share of the even ground that must fit a surface."""
 LEAST_OPEN = 0.1
 """The share of all covered points that must fit a surface."""
+LOW_PLANTS_M = 0.05
+"""Sigma of the height of grass and weeds, which photos show and a terrain model lacks."""
+PREDICTION_SLACK = 2.0
+"""A part of a map may be off by so many times the sigmas of its datum, since it also has the errors of the shape."""
+PLAIN_GNSS = (1.5, 1.5, 3.0, 0.005, 0.005, 0.005, 0.005)
+"""Sigmas of the datum of a map that states none: its shift (m), rotation (rad) and scale."""
+STANDING_M = 1.0
+"""Sheds, hedges and cars are higher. What is lower may be an error of the map, and so counts as ground."""

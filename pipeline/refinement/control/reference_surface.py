@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from copy import copy
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 import numpy as np
 from scipy.spatial import cKDTree
 
+from pipeline.engine.facts import HeightModel
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group, sum_by_group
 from pipeline.geometry.planes import HeightPlanes, fit_heights, fit_normals, measure_noise
@@ -39,6 +41,7 @@ _CLEAR = 24  # returns of a plane that reaches beyond the `N_NEAR` ones, to any 
 _SMOOTHEST_SHARE = 0.02  # of the planes through `N_NEAR` returns
 _SMOOTHEST_SIGMAS = 0.53  # their scatter, by the chi distribution with nine degrees of freedom
 _LEAST_NOISE = 0.3  # of the sigma of a survey; an exact model still has curved ground
+_CROWN_M, _CROWN_SHARE = 0.4, 0.004  # ground scatters less about a plane: in metres, or of the distance of the scene
 _CURVED = 36  # returns of a quadratic, whose height is about as accurate as that of the `N_NEAR` ones
 _WIDE = 96  # returns of a wider plane, which has a better slope on even ground
 _SMOOTH = 1.5  # a wider fit that scatters 1.5 times as much as the returns do has an edge in it
@@ -88,6 +91,18 @@ class SurfaceComparison:
         return self.upward[:, 2] == 0.0
 
 
+@dataclass(frozen=True, slots=True)
+class SurveyTraits:
+    """What the files of a survey and the settings say about its kind."""
+
+    kind: HeightModel | None = None  # None leaves it to `decide_kind`
+    is_raster: bool = False
+    has_only_ground: bool = False  # by its classes
+
+
+_OF_SURFACE = SurveyTraits(HeightModel.SURFACE)
+
+
 class ReferenceSurface:
     """The returns (n, 3) of a survey from above, ENU m.
 
@@ -99,9 +114,11 @@ class ReferenceSurface:
 
     def __init__(
         self, returns: Floats, sigma_m: float | None, distance_m: float, least_sigma_m: float = 0.0, *,
-        is_laser: bool = False,
+        is_laser: bool = False, traits: SurveyTraits = _OF_SURFACE,
     ) -> None:  # fmt: skip
         self.distance_m = distance_m
+        self.traits = traits
+        self._stated_m = sigma_m or least_sigma_m
         self.block_m = _BLOCK_SHARE * distance_m
         self.step_m = STEP_SHARE * distance_m
         # One return of each small cube, chosen at random.
@@ -115,6 +132,17 @@ class ReferenceSurface:
                 noise_m = min(noise_m, self._index(thinned[is_top], mixed[:SAMPLE_POINTS]))
         self.sigma_m = sigma_m or max(noise_m, _SIGMA_SHARE * distance_m, least_sigma_m)
         self._noise_m = float(np.clip(noise_m, _LEAST_NOISE * self.sigma_m, 2.0 * self.sigma_m))
+
+    @property
+    def is_terrain(self) -> bool:
+        """Whether it is known to lack all that stands on the ground."""
+        return self.traits.kind is HeightModel.TERRAIN
+
+    def with_kind(self, kind: HeightModel) -> ReferenceSurface:
+        """The same returns, once their kind is decided."""
+        decided = copy(self)
+        decided.traits = replace(self.traits, kind=kind)
+        return decided
 
     def _index(self, returns: Floats, sample: Floats) -> float:
         """Takes these returns (n, 3); gives their noise at some places (k, 3), m."""
@@ -202,7 +230,9 @@ class ReferenceSurface:
         # Among sparse returns, most planes of a town span a hedge or a ridge. So the smoothest give the noise.
         smoothest_m = float(np.quantile(fit_heights(near[:, :N_NEAR]).scatter, _SMOOTHEST_SHARE))
         noise_m = max(smoothest_m / _SMOOTHEST_SIGMAS, _LEAST_NOISE * _SIGMA_SHARE * self.distance_m)
-        return fit_heights(near).scatter < OUTLIER_SIGMAS * noise_m
+        # A survey of nothing but crowns has no smooth planes at all.
+        roughest_m = max(_CROWN_M, _CROWN_SHARE * self.distance_m, OUTLIER_SIGMAS * self._stated_m)
+        return fit_heights(near).scatter < min(OUTLIER_SIGMAS * noise_m, roughest_m)
 
     def is_steep(self, points: Floats) -> Bools:
         """(n,) whether the returns around points (n, 3) form a face that is too steep to compare heights on."""
@@ -289,10 +319,23 @@ class ReferenceSurface:
         covered = self._select_covered(points)
         return find_rival_shifts(covered, self._tree, self._returns[:, 2], self.sigma_m, self.step_m)
 
+    def measure_heights(self, points: Floats) -> tuple[Floats, Floats]:
+        """How far (n,) points (n, 3) lie above the surface, NaN beyond its returns; and its slopes (n, 2) there."""
+        xy = points[:, :2]
+        near, reach_m = self._find_returns(xy, _CURVED)
+        above_m = points[:, 2] - self._find_heights(xy, near, fit_heights(near[:, :N_NEAR]))
+        # A quadratic says little beyond its returns.
+        is_among = np.linalg.norm(near[:, 0, :2] - xy, axis=1) < self.spacing_m
+        return np.where(is_among & (reach_m < self._reach_m), above_m, np.nan), fit_heights(near).slope
+
     def measure_gaps(self, points: Floats) -> Floats:
         """(m,) how far those of some points (n, 3) that the survey covers lie above the return at their place."""
         covered = self._select_covered(points)
-        return covered[:, 2] - self._returns[self._tree.query(covered[:, :2])[1], 2]
+        return covered[:, 2] - self.find_nearest_heights(covered)
+
+    def find_nearest_heights(self, points: Floats) -> Floats:
+        """(n,) those of the returns nearest in the plan to points (n, 3)."""
+        return self._returns[self._tree.query(points[:, :2])[1], 2]
 
     def search_finely(self, points: Floats) -> Floats:
         """(3,) the best level shift within about a step. Flat roofs show it, although no plane does."""

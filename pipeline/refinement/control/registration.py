@@ -20,10 +20,13 @@ from pipeline.refinement.control.limits import (
     FREE_M,
     LEAST_OPEN,
     LEAST_UNCHANGED,
+    LOW_PLANTS_M,
     MISTAKE_SIGMAS,
     MOST_SCALE_ERROR,
     MOST_STRETCH,
     OUTLIER_SIGMAS,
+    PREDICTION_SLACK,
+    STANDING_M,
 )
 from pipeline.refinement.control.reference_surface import (
     FEWEST_POINTS,
@@ -93,9 +96,24 @@ class Registration:
     upward: Floats = field(default_factory=lambda: np.zeros((0, 3)))  # (m, 3) minus its slope there, and 1
     outlier_share: float = 0.0  # of the points over clear ground and roofs; `measured_rows` has the others
     is_steep: bool = False  # whether it lacks ground and roofs because most points lie on steep faces
+    is_held: bool = False  # whether `shift_m` was held near the predicted datum
+    is_on_terrain: bool = False  # whether the points are the open ground over a terrain model
+    # (m,) by how much the survey may lie beside what the photos show at `measured_rows`, as under grass
+    unseen_m: Floats | float = 0.0
+
+    def with_height_error(self, sigma_m: float) -> Registration:
+        """With a further error that all heights of the survey share."""
+        covariance = self.covariance.copy()
+        covariance[UP, UP] += sigma_m**2
+        shift_covariance = self.shift_covariance.copy()
+        shift_covariance[UP, UP] += sigma_m**2
+        return replace(self, covariance=covariance, shift_covariance=shift_covariance)
 
     def measure_height(self) -> tuple[float, float]:
         """How far the compared ground lies above the survey, and its sigma, m."""
+        if self.is_held:
+            # On a slope, a free place would leave the height open too.
+            return float(self.shift_m[UP]), float(np.sqrt(self.shift_covariance[UP, UP]))
         at_ground = np.zeros(N_SIMILARITY)
         at_ground[[UP, SCALE]] = 1.0, self.ground_m
         return float(at_ground @ self.similarity), float(np.sqrt(at_ground @ self.covariance @ at_ground))
@@ -117,14 +135,23 @@ def register_map(surface: ReferenceSurface, points: Floats, covariance: Floats) 
     return found if found and found.fits else None
 
 
-def register_part(
-    whole: Registration, surface: ReferenceSurface, points: Floats, covariance: Floats
+def register_near(
+    surface: ReferenceSurface, points: Floats, covariance: Floats, shift_m: Floats, predicted: Floats
 ) -> Registration | None:
-    """As `register_map`, for some points of a registered map. They start at its place: alone, they may fit others."""
+    """As `fit_map`, from a level shift (3,). The fit stays near a datum with these sigmas (7,), if the data allow."""
     start = np.zeros((2, N_SIMILARITY))
-    start[:, :UP] = whole.shift_m[:UP]
-    found = _fit_from(start, surface, points, covariance, estimates_noise=True)
-    return found if found and found.fits else None
+    start[:, :UP] = shift_m[:UP]
+    return _fit_from(start, surface, points, covariance, estimates_noise=True, predicted=PREDICTION_SLACK * predicted)
+
+
+def allow_for_cell_tops(fit: Registration, surface: ReferenceSurface) -> Registration:
+    """For a DSM. Many have the highest return of each cell, which lies above its middle; no file says so."""
+    if not len(fit.measured_rows):
+        return fit
+    rise_m = np.abs(fit.upward[:, :UP]).sum(axis=1) * surface.spacing_m / 2.0
+    # The survey's sigma is half of the scatter of its cells, and the highest of some returns lies two sigmas up.
+    top_m = rise_m + 4.0 * fit.survey_sigma_m + LOW_PLANTS_M
+    return replace(fit.with_height_error(float(np.mean(top_m))), unseen_m=top_m)
 
 
 def fit_map(
@@ -153,9 +180,15 @@ def _is_far(start: Floats, surface: ReferenceSurface) -> bool:
 
 
 def _fit_from(
-    start: Floats, surface: ReferenceSurface, points: Floats, covariance: Floats, *, estimates_noise: bool
+    start: Floats,
+    surface: ReferenceSurface,
+    points: Floats,
+    covariance: Floats,
+    *,
+    estimates_noise: bool,
+    predicted: Floats | None = None,
 ) -> Registration | None:
-    """`start` is that of `_search_place`."""
+    """`start` is that of `_search_place`, and `predicted` that of `register_near`."""
     # 1. Find the height.
     middle_m = points.mean(axis=0)
     around_m = points - middle_m
@@ -168,11 +201,11 @@ def _fit_from(
         covariance = surface.rescale_covariances(placed, covariance)
 
     # 2. Match all forms.
-    forms = fit_forms(surface, placed, middle_m - held[:3])
+    forms = None if surface.is_terrain else fit_forms(surface, placed, middle_m - held[:3])
     if forms is None or forms.likeness < (_FAR_LIKENESS if _is_far(start, surface) else _FORM_LIKENESS):
-        return _fit_planes(np.array([held, expected]), surface, points, covariance, None)
+        return _fit_planes(np.array([held, expected]), surface, points, covariance, None, predicted)
     forms = replace(forms, similarity=held + forms.similarity)
-    found = _fit_planes(np.array([forms.similarity] * 2), surface, points, covariance, forms)
+    found = _fit_planes(np.array([forms.similarity] * 2), surface, points, covariance, forms, predicted)
     moved = middle_m + _undo_similarity(forms.similarity, around_m)
     if (found and found.fits) or _has_open_ground(beside := surface.compare(moved, covariance)):
         return found
@@ -195,7 +228,12 @@ def _has_open_ground(found: SurfaceComparison) -> bool:
 
 
 def _fit_planes(
-    start: Floats, surface: ReferenceSurface, points: Floats, covariance: Floats, forms: FormFit | None
+    start: Floats,
+    surface: ReferenceSurface,
+    points: Floats,
+    covariance: Floats,
+    forms: FormFit | None,
+    predicted: Floats | None,
 ) -> Registration | None:
     """The further steps of `_fit_from`."""
     # 3. Find planes and edges, and fit the similarity to them, in turn.
@@ -218,7 +256,7 @@ def _fit_planes(
             design, residuals = _linearise(surface, moved, found, middle_m - before[:3])
             if forms:
                 design, residuals = _add_forms(design, residuals, forms, before)
-            held, of_held = _solve(design, residuals, before, expected, held_sigma)
+            held, of_held = _solve_near(design, residuals, before, expected, held_sigma, predicted)
             # Points come and go at the edges, so the steps never get much smaller than their sigmas.
             beyond = np.abs(held - before) - np.sqrt(np.diag(of_held))
             if is_settled := np.max(beyond * metres_per_unit) < loose_m:
@@ -236,7 +274,7 @@ def _fit_planes(
     )
     if not has_place:
         design = np.hstack([design, design[:, _IN_PLAN] * unknown[_IN_PLAN]])
-        held, of_held = _solve(design, residuals, before, expected, held_sigma)
+        held, of_held = _solve_near(design, residuals, before, expected, held_sigma, predicted)
 
     # 5. Free what was held, and add the errors that no number of points averages out.
     similarity, of_similarity = _solve(design, residuals, before, expected, unknown)
@@ -270,6 +308,8 @@ def _fit_planes(
         within_m=above_m[rows],
         survey_sigma_m=found.survey_sigma_m[rows],
         upward=found.upward[rows],
+        is_held=predicted is not None,
+        is_on_terrain=surface.is_terrain,
     )
 
 
@@ -278,13 +318,18 @@ def _select_measured(surface: ReferenceSurface, points: Floats, found: SurfaceCo
 
     These lie on walls, cars or new houses, or are wrong. The scatter of the others sets the limit, and no sigma.
     """
-    rows = np.flatnonzero(found.even & ~found.on_wall)
-    rows = rows[surface.is_clear(points[rows])]
+    if surface.is_terrain:
+        # The open ground is chosen already. To ask for more would leave out the noisy parts of the map.
+        rows = np.flatnonzero(found.covered & ~found.on_wall)
+    else:
+        rows = np.flatnonzero(found.even & ~found.on_wall)
+        rows = rows[surface.is_clear(points[rows])]
     if not len(rows):
         return rows, 0.0
     off_m = (found.above_m - found.trend_m)[rows]
     off_m = np.abs(off_m - np.median(off_m))
-    is_outlier = off_m > MISTAKE_SIGMAS * SIGMA_PER_MAD * np.median(off_m)
+    limit_m = MISTAKE_SIGMAS * SIGMA_PER_MAD * np.median(off_m)
+    is_outlier = off_m > (max(limit_m, STANDING_M) if surface.is_terrain else limit_m)
     return rows[~is_outlier], float(is_outlier.mean())
 
 
@@ -421,6 +466,20 @@ def _weigh_priors(sigma: Floats, unknowns: int) -> Floats:
 def _remove_plane(heights: Floats, plane_terms: Floats, used: Bools) -> Floats:
     """(n, k) heights without their plane through the used rows, which belongs to the shift and the tilt."""
     return heights - plane_terms @ np.linalg.lstsq(plane_terms[used], heights[used])[0]
+
+
+def _solve_near(
+    design: Floats, residuals: Floats, now: Floats, expected: Floats, sigma: Floats, predicted: Floats | None
+) -> tuple[Floats, Floats]:
+    """As `_solve`. Each parameter that does not contradict its `predicted` sigma (7,) gets that as its prior."""
+    free, covariance = _solve(design, residuals, now, expected, sigma)
+    if predicted is None:
+        return free, covariance
+    is_free = np.abs(free) > OUTLIER_SIGMAS * np.sqrt(np.diag(covariance) + predicted**2)
+    for both in ([EAST, NORTH], [ABOUT_EAST, ABOUT_NORTH]):
+        is_free[both] = is_free[both].any()
+    is_free[UP] = True
+    return _solve(design, residuals, now, expected * is_free, np.where(is_free, sigma, np.minimum(sigma, predicted)))
 
 
 def _solve(design: Floats, residuals: Floats, now: Floats, expected: Floats, sigma: Floats) -> tuple[Floats, Floats]:

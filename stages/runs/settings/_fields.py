@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from pydantic import BeforeValidator, Field
 
@@ -63,6 +63,13 @@ TileCrs = Annotated[
     str | None,
     BeforeValidator(_crs_on_earth),
     Field(description="CRS of the tiles, whatever their headers say, such as EPSG:32617+5703"),
+]
+TileKind = Annotated[
+    Literal["auto", "surface", "terrain"],
+    Field(
+        description="What the tiles show. surface: also houses and trees; terrain: bare earth, so that only open "
+        "ground is compared; auto: from the data"
+    ),
 ]
 TileClasses = Annotated[
     tuple[Annotated[int, Field(ge=0, le=255)], ...],

@@ -16,6 +16,7 @@ from stages.runs.settings._fields import (
     SourceConfig,
     TileClasses,
     TileCrs,
+    TileKind,
     datum_field,
     path_field,
     path_or_url,
@@ -54,6 +55,7 @@ class RefineConfig(SourceConfig):
         "heights it takes: a file, a folder, a glob, or a list of these",
     )
     reference_crs: TileCrs = None
+    reference_kind: TileKind = "auto"
     reference_classes: TileClasses = ()
     reference_height_datum: str | None = datum_field("the reference, whatever its CRS says")
     reference_sigma_m: float = Field(

@@ -16,6 +16,7 @@ from stages.runs.settings._fields import (
     SourceConfig,
     TileClasses,
     TileCrs,
+    TileKind,
     datum_field,
     path_field,
     path_or_url,
@@ -30,6 +31,7 @@ class ScoreConfig(SourceConfig):
         "default: the LiDAR scans of the bags"
     )
     lidar_crs: TileCrs = None
+    lidar_kind: TileKind = "auto"
     lidar_classes: TileClasses = ()
     lidar_height_datum: str | None = datum_field("the tiles, whatever their CRS says")
     lidar_sigma_m: float | None = Field(

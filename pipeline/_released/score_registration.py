@@ -11,7 +11,8 @@ from pipeline.evaluation.lidar_store import LidarSurvey
 from pipeline.evaluation.reference import DepthImages, FrameView, LidarReference
 from pipeline.geodesy.map_datum import with_map_datum
 from pipeline.steps import _registration
-from pipeline.steps._registration import DeliveredMap, RegisteredMap
+from pipeline.steps._point_fits import RegisteredMap
+from pipeline.steps._registration import DeliveredMap
 
 load_predicted_parts = _registration.load_predicted_parts
 

@@ -13,7 +13,7 @@ from pipeline.engine.facts import HeightErrors, ScoreFacts, require
 from pipeline.evaluation._ray_errors import RayErrors, measure_from_above, measure_on_rig
 from pipeline.evaluation.reference import DepthImages
 from pipeline.evaluation.scoring import WRONG_M, Scores, ScoringJob, height_accuracy, run_metrics
-from pipeline.steps._registration import RegisteredMap
+from pipeline.steps._point_fits import RegisteredMap
 
 
 @dataclass(frozen=True, slots=True)

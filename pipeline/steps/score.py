@@ -25,9 +25,9 @@ from pipeline.refinement.control.limits import LEVEL_PER_VERTICAL
 from pipeline.refinement.control.open_ground import OpenGround
 from pipeline.refinement.control.registration import USUAL_LIDAR_M
 from pipeline.steps._comparison import DepthComparison, measure_depths, measure_heights
+from pipeline.steps._point_fits import RegisteredMap
 from pipeline.steps._registration import (
     DeliveredMap,
-    RegisteredMap,
     join_heights,
     lacks_zero,
     load_predicted_parts,

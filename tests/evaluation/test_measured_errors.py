@@ -22,7 +22,7 @@ from tests.support.truth.error_parts import list_moves
 
 slow = pytest.mark.slow
 ON_RIG = ["sweeps", "depth images"]
-KINDS = ["tiles", "rasters", *ON_RIG]
+KINDS = ["tiles", "rasters", "terrain", "ground returns", *ON_RIG]
 
 
 def list_measured(facts):
@@ -102,8 +102,9 @@ def test_a_reference_on_the_rig_shows_scale_and_depths_only(tmp_path, kind):
 
 @slow
 @pytest.mark.parametrize("gap_m", [0.0, 50.0])
-def test_sigmas_lack_the_shift_that_the_errors_lack(tmp_path, gap_m):
-    facts = NoisyMap(gap_m=gap_m).score(tmp_path, "tiles")
+@pytest.mark.parametrize("kind", ["tiles", "ground returns"])
+def test_sigmas_lack_the_shift_that_the_errors_lack(tmp_path, gap_m, kind):
+    facts = NoisyMap(gap_m=gap_m).score(tmp_path, kind)
     metrics = json.loads((tmp_path / "out/scores/metrics.json").read_text())
     aligned = [metrics["registered"], metrics] if gap_m else [metrics["registered"]]
     assert metrics["registered"]["calibration"]["within_1_sigma"] == pytest.approx(0.68, abs=0.08)

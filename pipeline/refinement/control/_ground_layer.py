@@ -15,7 +15,7 @@ from scipy.spatial import cKDTree
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from pipeline.geometry.groups import argmin_by_group, label_components
 from pipeline.geometry.planes import fit_heights
-from pipeline.refinement.control.limits import OUTLIER_SIGMAS, PREDICTION_SLACK, STANDING_M
+from pipeline.refinement.control.limits import OUTLIER_SIGMAS, STANDING_M
 from pipeline.refinement.control.reference_surface import N_NEAR, ReferenceSurface
 from pipeline.refinement.control.surface_errors import N_SIMILARITY, similarity_terms
 from pipeline.refinement.control.surface_shift import SAMPLE_POINTS, quadratic_terms
@@ -41,7 +41,7 @@ class GroundOptions:
     fewest_sheet_cells: int = 4
     # A cell under the ground outweighs so many on it.
     cost_of_lower_cell: float = 3.0
-    # To leave the predicted datum costs so many cells.
+    # To take the map for far off costs so many cells.
     cost_of_other_datum: float = 10.0
     # The roofs of a few sheds have fewer cells.
     fewest_cells: int = 60
@@ -63,11 +63,10 @@ class GroundOptions:
 
 GROUND_OPTIONS = GroundOptions()
 
-# Sigmas of a map that contradicts its predicted datum: shift (m), rotation (rad) and scale.
-_OTHER_DATUM = np.array([4.0, 4.0, 0.0, 0.04, 0.04, 0.02, 0.02])
-# Sigmas of the doming of a map with its predicted datum, and of another one, as shares of the distance of the scene.
+# Sigmas of a usual map, and of one that is far off: shift (m), rotation (rad) and scale. The zero may be unknown.
+_DATUMS = ((3.0, 3.0, 1e4, 0.007, 0.007, 0.007, 0.007), (4.0, 4.0, 1e4, 0.04, 0.04, 0.02, 0.02))
+# Those of their doming, as shares of the distance of the scene.
 _DOMING_SHARES = (0.002, 0.01)
-_UNKNOWN_ZERO_M = 1e4
 _THICKNESS_QUANTILE = 0.75
 _ALIKE = 4.0  # neighbouring cells share their points, so this many count as one
 _BUMP_CELLS = 48
@@ -112,15 +111,15 @@ class _Candidate:
 
 
 def find_ground_layer(
-    surface: ReferenceSurface, points: Floats, predicted: Floats, options: GroundOptions = GROUND_OPTIONS
+    surface: ReferenceSurface, points: Floats, options: GroundOptions = GROUND_OPTIONS
 ) -> GroundLayer | None:
-    """For points (n, 3) whose datum has these sigmas (7,). None if they have no smooth sheet."""
+    """For the points (n, 3) of a map; None if they have no smooth sheet. No stated sigma has a say in it."""
     differences_m, slope = surface.measure_heights(points)
     rows = np.flatnonzero(np.isfinite(differences_m))
     if len(rows) < options.fewest_cells:
         return None
     sheets = _segment(points[rows], differences_m[rows], slope[rows], surface.distance_m, options)
-    if (best := _choose_ground(sheets, predicted, surface.distance_m, options)) is None:
+    if (best := _choose_ground(sheets, surface.distance_m, options)) is None:
         return None
 
     above_m = np.full(len(points), np.nan)
@@ -194,20 +193,19 @@ def _segment(
     return _Sheets(middle_m, terms, sheet, smoothest[is_smooth[smoothest]], argmin_by_group(middle_m, cell), limit_m)
 
 
-def _choose_ground(sheets: _Sheets, predicted: Floats, distance_m: float, options: GroundOptions) -> _Candidate | None:
-    """Grows the ground from each likely sheet, near the predicted datum and free of it."""
+def _choose_ground(sheets: _Sheets, distance_m: float, options: GroundOptions) -> _Candidate | None:
+    """Grows the ground from each likely sheet, as a usual map and as one that is far off."""
     of_cells = sheets.sheet[sheets.smoothest]
     n_cells = np.bincount(of_cells, minlength=len(sheets.sheet))
     large = np.flatnonzero(n_cells >= options.fewest_sheet_cells)
     height_m = np.bincount(of_cells, sheets.middle_m[sheets.smoothest], len(n_cells))[large] / n_cells[large]
     largest, lowest = (large[np.argsort(key)[: options.first_sheets]] for key in (-n_cells[large], height_m))
 
-    near = PREDICTION_SLACK * predicted
-    priors = []
-    for sigma, doming_share in zip((near, np.maximum(near, _OTHER_DATUM)), _DOMING_SHARES, strict=True):
-        prior = np.append(sigma, np.full(sheets.terms.shape[1] - N_SIMILARITY, doming_share * distance_m))
-        prior[2] = _UNKNOWN_ZERO_M
-        priors.append(prior)
+    n_doming = sheets.terms.shape[1] - N_SIMILARITY
+    priors = [
+        np.append(datum, np.full(n_doming, share * distance_m))
+        for datum, share in zip(_DATUMS, _DOMING_SHARES, strict=True)
+    ]
     costs = 0.0, options.cost_of_other_datum
     candidates = [
         _grow(sheets, first, prior, cost, options)

@@ -11,16 +11,21 @@ from pipeline.geometry.planes import fit_heights
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS, N_NEAR, ReferenceSurface
 from pipeline.refinement.control.surface_shift import SAMPLE_POINTS
 
+# One point of each cell counts, since any crown is smooth from near. Its width, or as a share of the scene's distance.
+_CELL_M, _CELL_SHARE = 1.5, 0.03
 # A patch has a house or a tree in it if a quarter of its points lie this far from its plane.
 _ROUGH_M, _ROUGH_QUANTILE = 0.5, 0.75
 # The reference has the same object if it is at least this share as rough. A coarse grid rounds it off.
 _SAME_ROUGHNESS = 1.0 / 3.0
-# Of the patches. Fewer rough ones may be wrong matches, or a bank.
+# Of the patches. Fewer rough ones may be a bank, or a few wrong matches.
 _NOTABLE_SHARE = 0.02
-# A surface has at least this share of the objects of a map; some are new. Ground returns must show most of them.
-_SHARED_OBJECTS, _SHARED_BY_GROUND = 0.25, 0.7
-_CELL_SHARE = 0.03  # of the distance of the scene
-_OPEN_SHARE = 0.9  # of the patches
+# A surface has at least this share of the objects of a map; some are new.
+_SHARED_OBJECTS = 0.25
+# Returns that are all classed as ground need this share. Some programs give each point that class.
+_SHARED_BY_GROUND = 0.7
+# The heights of neighbours on houses and trees correlate at least so much. Those of wrong matches do not.
+_LEAST_CORRELATION = 0.3
+_OPEN_SHARE = 0.9  # of the patches of an open site are smooth
 
 
 def decide_kind(surface: ReferenceSurface, points: Floats) -> HeightModel:
@@ -28,19 +33,24 @@ def decide_kind(surface: ReferenceSurface, points: Floats) -> HeightModel:
     traits = surface.traits
     if traits.kind:
         return traits.kind
-    of_map, of_both = _measure_objects(surface, points[surface.covers(points)])
-    if of_both > _NOTABLE_SHARE and of_both > of_map * (
-        _SHARED_BY_GROUND if traits.has_only_ground else _SHARED_OBJECTS
-    ):
+    covered = points[surface.covers(points)]
+    of_map, of_both = _measure_objects(surface, covered)
+    least_shared = _SHARED_BY_GROUND if traits.has_only_ground else _SHARED_OBJECTS
+    if of_both > max(_NOTABLE_SHARE, least_shared * of_map):
         return HeightModel.SURFACE
+    if traits.has_only_ground:
+        return HeightModel.TERRAIN
     # Where nothing stands, both kinds give the same. Most such rasters are terrain models, and most clouds are not.
-    is_bare = traits.has_only_ground or (traits.is_raster and of_both <= max(of_map, _NOTABLE_SHARE) * _SHARED_OBJECTS)
-    lacks_objects = of_map > _NOTABLE_SHARE and of_both < of_map * _SHARED_OBJECTS
-    return HeightModel.TERRAIN if is_bare or lacks_objects else HeightModel.SURFACE
+    if traits.is_raster:
+        is_bare = of_both <= _SHARED_OBJECTS * max(of_map, _NOTABLE_SHARE)
+    else:
+        lacks_objects = of_map > _NOTABLE_SHARE and of_both < _SHARED_OBJECTS * of_map
+        is_bare = lacks_objects and _correlate_neighbours(covered, surface.distance_m) > _LEAST_CORRELATION
+    return HeightModel.TERRAIN if is_bare else HeightModel.SURFACE
 
 
 def is_open_site(points: Floats, distance_m: float) -> bool:
-    """Whether so little stands in a map (n, 3) that it cannot lack ground."""
+    """Whether so little stands in a map (n, 3) that it cannot lack ground. `distance_m` is that of the scene."""
     return bool(np.mean(_measure_roughness(_list_patches(points, distance_m)) < _ROUGH_M) > _OPEN_SHARE)
 
 
@@ -57,9 +67,18 @@ def _measure_objects(surface: ReferenceSurface, points: Floats) -> tuple[float, 
     return float(np.mean(of_map_m > _ROUGH_M)), float(np.mean(is_in_reference))
 
 
+def _correlate_neighbours(points: Floats, distance_m: float) -> float:
+    """The correlation of the heights of points (n, 3) above their patches with those of their nearest neighbours."""
+    patches = _list_patches(points, distance_m)
+    neighbours = points[cKDTree(points[:, :2]).query(patches[:, :, :2], [2])[1]][:, :, 0]
+    ours, theirs = (np.sign(fit_heights(some).above).ravel() for some in (patches, neighbours))
+    is_rough = np.tile(_measure_roughness(patches) > _ROUGH_M, N_NEAR)
+    return float(np.mean((ours * theirs)[is_rough]))
+
+
 def _list_patches(points: Floats, distance_m: float) -> Floats:
-    """(p, k, 3) the neighbours of some points. One point of each cell counts, since any crown is smooth from near."""
-    cells = points[:, :2] // (_CELL_SHARE * distance_m)
+    """(p, k, 3) the neighbours of some points."""
+    cells = points[:, :2] // max(_CELL_M, _CELL_SHARE * distance_m)
     points = points[np.unique(cells, axis=0, return_index=True)[1]]
     some = points[:: 1 + len(points) // SAMPLE_POINTS]
     nearest = np.minimum(np.arange(1, N_NEAR + 1), len(points))

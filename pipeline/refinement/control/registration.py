@@ -48,6 +48,8 @@ _IN_PLAN, _IN_HEIGHT = [EAST, NORTH, TURN, SCALE], [UP, ABOUT_EAST, ABOUT_NORTH]
 _MOST_TURN_RAD = 0.1
 # While planes and edges are searched, what they do not show moves the points by about so many steps of the search.
 _HELD_STEPS = 2.0
+# A parameter is shown by the survey if its sigma moves the points by less than so many steps.
+_SHOWN_STEPS = 0.5
 # In a large map, the far parts come within reach of their planes one round after the other.
 _MOST_ROUNDS = 6
 # Of the search, which tries shifts and turns in turn.
@@ -100,17 +102,10 @@ class Registration:
     is_on_terrain: bool = False  # whether the points are the open ground over a terrain model
     # (m,) by how much the survey may lie beside what the photos show at `measured_rows`, as under grass
     unseen_m: Floats | float = 0.0
-
-    def with_height_error(self, sigma_m: float) -> Registration:
-        """With a further error that all heights of the survey share."""
-        covariance = self.covariance.copy()
-        covariance[UP, UP] += sigma_m**2
-        shift_covariance = self.shift_covariance.copy()
-        shift_covariance[UP, UP] += sigma_m**2
-        return replace(self, covariance=covariance, shift_covariance=shift_covariance)
+    height_bias_m: float = 0.0  # the sigma of what all of these places share
 
     def measure_height(self) -> tuple[float, float]:
-        """How far the compared ground lies above the survey, and its sigma, m."""
+        """How far the compared ground lies above the survey, and its sigma without `height_bias_m`, m."""
         if self.is_held:
             # On a slope, a free place would leave the height open too.
             return float(self.shift_m[UP]), float(np.sqrt(self.shift_covariance[UP, UP]))
@@ -151,7 +146,7 @@ def allow_for_cell_tops(fit: Registration, surface: ReferenceSurface) -> Registr
     rise_m = np.abs(fit.upward[:, :UP]).sum(axis=1) * surface.spacing_m / 2.0
     # The survey's sigma is half of the scatter of its cells, and the highest of some returns lies two sigmas up.
     top_m = rise_m + 4.0 * fit.survey_sigma_m + LOW_PLANTS_M
-    return replace(fit.with_height_error(float(np.mean(top_m))), unseen_m=top_m)
+    return replace(fit, height_bias_m=float(np.mean(top_m)), unseen_m=top_m)
 
 
 def fit_map(
@@ -245,6 +240,7 @@ def _fit_planes(
     unknown = _list_unknown(surface)
     held_sigma = unknown.copy()
     held_sigma[_IN_PLAN] = _HELD_STEPS * surface.step_m / metres_per_unit[_IN_PLAN]
+    shown = _SHOWN_STEPS * surface.step_m / metres_per_unit
     # The forms have done the work of the first rounds.
     for loose_m in surface.step_m * np.array(LOOSE_STEPS[2:] if forms else LOOSE_STEPS):
         for _ in range(_MOST_ROUNDS):
@@ -256,7 +252,7 @@ def _fit_planes(
             design, residuals = _linearise(surface, moved, found, middle_m - before[:3])
             if forms:
                 design, residuals = _add_forms(design, residuals, forms, before)
-            held, of_held = _solve_near(design, residuals, before, expected, held_sigma, predicted)
+            held, of_held = _solve_near(design, residuals, before, expected, held_sigma, predicted, shown)
             # Points come and go at the edges, so the steps never get much smaller than their sigmas.
             beyond = np.abs(held - before) - np.sqrt(np.diag(of_held))
             if is_settled := np.max(beyond * metres_per_unit) < loose_m:
@@ -274,7 +270,7 @@ def _fit_planes(
     )
     if not has_place:
         design = np.hstack([design, design[:, _IN_PLAN] * unknown[_IN_PLAN]])
-        held, of_held = _solve_near(design, residuals, before, expected, held_sigma, predicted)
+        held, of_held = _solve_near(design, residuals, before, expected, held_sigma, predicted, shown)
 
     # 5. Free what was held, and add the errors that no number of points averages out.
     similarity, of_similarity = _solve(design, residuals, before, expected, unknown)
@@ -320,7 +316,7 @@ def _select_measured(surface: ReferenceSurface, points: Floats, found: SurfaceCo
     """
     if surface.is_terrain:
         # The open ground is chosen already. To ask for more would leave out the noisy parts of the map.
-        rows = np.flatnonzero(found.covered & ~found.on_wall)
+        rows = np.flatnonzero(found.over_plane & ~found.on_wall)
     else:
         rows = np.flatnonzero(found.even & ~found.on_wall)
         rows = rows[surface.is_clear(points[rows])]
@@ -469,15 +465,26 @@ def _remove_plane(heights: Floats, plane_terms: Floats, used: Bools) -> Floats:
 
 
 def _solve_near(
-    design: Floats, residuals: Floats, now: Floats, expected: Floats, sigma: Floats, predicted: Floats | None
+    design: Floats,
+    residuals: Floats,
+    now: Floats,
+    expected: Floats,
+    sigma: Floats,
+    predicted: Floats | None,
+    shown: Floats,
 ) -> tuple[Floats, Floats]:
-    """As `_solve`. Each parameter that does not contradict its `predicted` sigma (7,) gets that as its prior."""
+    """As `_solve`. A parameter gets its `predicted` sigma (7,) as its prior, unless the data contradict it.
+
+    One with a smaller sigma than `shown` (7,) needs no prior, so that no measurement depends on a prediction.
+    """
     free, covariance = _solve(design, residuals, now, expected, sigma)
     if predicted is None:
         return free, covariance
-    is_free = np.abs(free) > OUTLIER_SIGMAS * np.sqrt(np.diag(covariance) + predicted**2)
+    free_sigma = np.sqrt(np.diag(covariance))
+    is_free = np.abs(free) > OUTLIER_SIGMAS * np.hypot(free_sigma, predicted)
     for both in ([EAST, NORTH], [ABOUT_EAST, ABOUT_NORTH]):
         is_free[both] = is_free[both].any()
+    is_free |= free_sigma < shown
     is_free[UP] = True
     return _solve(design, residuals, now, expected * is_free, np.where(is_free, sigma, np.minimum(sigma, predicted)))
 

@@ -10,15 +10,15 @@ import numpy as np
 
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.refinement.control._ground_layer import GROUND_OPTIONS, GroundLayer, find_ground_layer
-from pipeline.refinement.control.limits import LOW_PLANTS_M, OUTLIER_SIGMAS, PREDICTION_SLACK
+from pipeline.refinement.control.limits import LOW_PLANTS_M
 from pipeline.refinement.control.open_ground import OpenGround
 from pipeline.refinement.control.reference_surface import ReferenceSurface
-from pipeline.refinement.control.registration import UP, Registration, register_near
+from pipeline.refinement.control.registration import Registration, register_near
 
 MOST_SEARCHED = 100_000
 """So many points of a map are searched for its ground. Few of them may lie on it."""
-# A shift that contradicts the predicted datum must leave less than this share of the scatter of the ground.
-_CLEARLY_BETTER = 0.6
+# Plain GNSS is seldom farther off. A larger shift must leave less than this share of the scatter of the ground.
+_USUAL_SHIFT_M, _CLEARLY_BETTER = 8.0, 0.6
 _LEVEL = np.array([1.0, 1.0, 0.0])
 
 
@@ -33,13 +33,14 @@ class GroundOfMap:
     is_tight: bool  # likewise
 
 
-def find_ground(surface: ReferenceSurface, points: Floats, predicted: Floats) -> GroundOfMap | None:
-    """For points (n, 3) whose datum has these sigmas (7,). None if they show too little ground."""
-    layer, shift_m = find_ground_layer(surface, points, predicted), np.zeros(3)
+def find_ground(surface: ReferenceSurface, points: Floats) -> GroundOfMap | None:
+    """For the points (n, 3) of a map; None if they show too little ground."""
+    layer = find_ground_layer(surface, points)
+    shift_m = np.zeros(3)
     # On hills, only the right shift gives smooth differences.
     for tried_m in _list_shifts(surface, points, layer):
-        there = find_ground_layer(surface, points - tried_m, predicted)
-        is_expected = bool(np.all(np.abs(tried_m[:UP]) < OUTLIER_SIGMAS * PREDICTION_SLACK * predicted[:UP]))
+        there = find_ground_layer(surface, points - tried_m)
+        is_expected = bool(np.linalg.norm(tried_m) < _USUAL_SHIFT_M)
         if there and there.is_ground and _is_better(there, layer, is_expected=is_expected):
             layer, shift_m = there, tried_m
     if layer is None or not layer.is_ground:
@@ -74,10 +75,10 @@ def _is_better(there: GroundLayer, here: GroundLayer | None, *, is_expected: boo
 def register_ground(
     surface: ReferenceSurface, points: Floats, covariance: Floats, ground: GroundOfMap, predicted: Floats
 ) -> Registration | None:
-    """As `register_map`, for some of the points on this ground."""
+    """As `register_map`, for some of the points on this ground. `predicted` is that of `register_near`."""
     fit = register_near(surface, points, covariance, ground.shift_m, predicted)
     # A tight layer has its height, even if it is too flat to show its place.
     if fit is None or not (fit.fits or ground.is_tight) or not len(fit.measured_rows):
         return None
     # Photos show the top of the grass, and the laser the soil. Uneven grass is also higher.
-    return replace(fit.with_height_error(math.hypot(LOW_PLANTS_M, ground.scatter_m)), fits=True, unseen_m=LOW_PLANTS_M)
+    return replace(fit, height_bias_m=math.hypot(LOW_PLANTS_M, ground.scatter_m), fits=True, unseen_m=LOW_PLANTS_M)

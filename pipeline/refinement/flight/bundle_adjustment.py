@@ -143,10 +143,8 @@ def _tie_to_surface(
     """Registers the map to the reference, and adjusts it again with its points on the reference's planes."""
     weighted = untied.problem
     points = PairPoints.from_tracks(inputs.tie_tracks or inputs.tracks, untied.state.placed.centre, weighted.set_aside)
-    errors = _model_errors(inputs, design, untied)
-    surface = ReferenceControl(require(inputs.reference), points).decide_kind(errors, untied.state)
-    before = UntiedMap.of(surface, errors, untied.state, inputs.datums)
-    del errors
+    surface = ReferenceControl(require(inputs.reference), points).decide_kind(weighted, untied.state)
+    before = UntiedMap.of(surface, _model_errors(inputs, design, untied), untied.state, inputs.datums)
     untied.of_matches = None
     # The reference shows the tilt, so that need not be fixed any more.
     free = design.with_free_tilt

@@ -8,7 +8,6 @@ import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.facts import NO_GROUND, HeightModel, ReferenceFit, SimilarityErrors
-from pipeline.geometry._datum import similarity_jacobian
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats, Ints
 from pipeline.refinement.control.datum_shift import measure_gap
 from pipeline.refinement.control.gcp_solver import FEWEST_POINTS as FEWEST_CONTROL_POINTS
@@ -19,6 +18,7 @@ from pipeline.refinement.control.limits import (
     LEAST_UNCHANGED,
     LEVEL_PER_VERTICAL,
     OUTLIER_SIGMAS,
+    PLAIN_GNSS,
 )
 from pipeline.refinement.control.reference_kinds import decide_kind, is_open_site
 from pipeline.refinement.control.reference_surface import (
@@ -29,12 +29,11 @@ from pipeline.refinement.control.reference_surface import (
     is_held_out,
 )
 from pipeline.refinement.control.registration import Registration, fit_map
-from pipeline.refinement.control.surface_errors import N_SIMILARITY, fit_similarity
+from pipeline.refinement.control.surface_errors import fit_similarity
 from pipeline.refinement.control.surface_shift import SEARCH_M
 from pipeline.refinement.control.terrain_registration import MOST_SEARCHED, find_ground, register_ground
 from pipeline.refinement.flight._network import ROBUST_SCALE, AdjustmentState
 from pipeline.refinement.flight.bundle_problem import BundleProblem
-from pipeline.refinement.flight.error_model import FlightErrors
 from pipeline.refinement.flight.surface_ties import PairPoints, SurfaceTies
 from pipeline.refinement.flight.systematic_errors import POSITION
 
@@ -47,7 +46,6 @@ _HILL_SHARE = 0.5  # width of a hill that the tie can use, as a share of the dis
 _SAME_M = 0.001  # sigma of the log's datum across, where it is taken for that of the reference
 _BETTER = 2.0  # that datum is free across if the relief fixes the position twice as well as the log
 _SHIFT_POINTS = 5000  # are enough for the first shift
-_DATUM_PROBES = 30  # points, whose errors give that of the whole map
 _DONE = 0.1  # largest last step of a round, in sigmas of the log
 _MOST_FACTOR = 2.0  # points that fit may scatter twice as much as expected
 _MOST_APART = 0.01  # between control points and reference in one datum, as a share of the distance of the scene
@@ -61,18 +59,18 @@ class ReferenceControl:
     seen: PairPoints
     ground_fit: Registration | None = None  # of these points, if they are the open ground over a terrain model
 
-    def decide_kind(self, errors: FlightErrors, state: AdjustmentState) -> ReferenceControl:
+    def decide_kind(self, problem: BundleProblem, state: AdjustmentState) -> ReferenceControl:
         """The same with the kind of the surface. Over terrain, only the points on open ground remain."""
-        seen, points, covariance = self._locate(errors.problem, state)
+        seen, points, covariance = self._locate(problem, state)
         some = points[:: 1 + len(points) // MOST_SEARCHED]
         surface = self.surface.with_kind(decide_kind(self.surface, some))
         if not surface.is_terrain or surface.covers(some).sum() < FEWEST_POINTS:
             return replace(self, surface=surface)
-        predicted = _predict_datum(seen, errors, state)
-        if ground := find_ground(surface, some, predicted):
+        if ground := find_ground(surface, some):
             rows = np.flatnonzero(ground.open.contains(points))
             fitted = rows[:: 1 + len(rows) // _SHIFT_POINTS]
-            if fit := register_ground(surface, points[fitted], covariance[fitted], ground, predicted):
+            # This is only the start. The adjustment has the true priors of the log.
+            if fit := register_ground(surface, points[fitted], covariance[fitted], ground, np.array(PLAIN_GNSS)):
                 return ReferenceControl(surface, seen.take(rows), fit)
         if is_open_site(some, surface.distance_m):
             # The map has ground, so something else is wrong. The tie will tell what.
@@ -209,16 +207,6 @@ class ReferenceControl:
                 expected="both at the same place",
                 hint="check the CRS and the height datum of both, or use only one of them",
             )  # fmt: skip
-
-
-def _predict_datum(seen: PairPoints, errors: FlightErrors, state: AdjustmentState) -> Floats:
-    """(7,) the sigmas of the similarity that best fits the errors of some of these points."""
-    probes = seen.take(np.linspace(0, len(seen.frames) - 1, _DATUM_PROBES).astype(np.int64))
-    found = probes.triangulate(errors.problem.lenses, state.placed, state.lens, state.turned)
-    gains = np.dstack([found.by_poses, found.by_lens]).swapaxes(1, 2)
-    joint = errors.of_points([*probes.frames], [*gains]).reshape(3 * _DATUM_PROBES, -1)
-    to_datum = np.linalg.pinv(similarity_jacobian(found.points - found.points.mean(axis=0)).reshape(-1, N_SIMILARITY))
-    return np.sqrt(np.diag(to_datum @ joint @ to_datum.T))
 
 
 def _drop_changes(above_m: Floats) -> Floats:

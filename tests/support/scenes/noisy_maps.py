@@ -125,9 +125,11 @@ class NoisyMap:
             (folder / "sweeps").mkdir()
             write_tile(folder / "sweeps" / "all.laz", returns, None)
             return {}
-        if kind == "rasters":
-            return {"lidar": str(write_raster(folder / "dsm.tif", _to_grid(returns), 0.3))}
-        return {"lidar": str(write_tile(folder / "tile.las", _to_grid(returns)))}
+        if kind in {"rasters", "terrain"}:
+            raster = write_raster(folder / "model.tif", _to_grid(returns), 0.3)
+            return {"lidar": str(raster), "lidar_kind": "surface" if kind == "rasters" else "auto"}
+        classes = np.full(len(returns), 2 if kind == "ground returns" else 1, np.uint8)
+        return {"lidar": str(write_tile(folder / "tile.las", _to_grid(returns), classification=classes))}
 
     def _draw_noise(self, xy, rng):
         """A laser enters the plants, which grow in square plots."""

@@ -25,6 +25,7 @@ from scipy.spatial.transform import Rotation
 
 from benchmarks.flights import ddad_scans, euroc_scan, free_flights
 from benchmarks.flights.kitti_scans import write_kitti_reference
+from benchmarks.flights.leipzig_terrain import write_leipzig_reference
 from benchmarks.flights.true_verticals import write_kitchen_reference
 
 PROJECT = Path(__file__).resolve().parents[2]
@@ -238,6 +239,14 @@ FLIGHTS = {
     "weedon": PublicFlight("pierotofy/drone_dataset_weedon", "8019bf0fb843d50aeb928a415c130913dfb477fd", "", 20),
     "h20t": PublicFlight(
         "tejakattenborn/dji_h20t_rpeg_to_tif", "31c434d36766b9734f10b691420a80d3a08f5145", "sample_data", 64
+    ),
+    "leipzig": PublicFlight(
+        "tejakattenborn/dji_h20t_rpeg_to_tif",
+        "31c434d36766b9734f10b691420a80d3a08f5145",
+        "sample_data",
+        64,
+        reference=write_leipzig_reference,
+        other_files=("nkemnitz/leipzig-eclipse-2026", "70251f639b745893afa9becf5b3c4bef0702c053"),
     ),
     "chia": PublicFlight(
         "angoca/Aqua-Residencial-La-Primavera-Chia-Cundinamarca",

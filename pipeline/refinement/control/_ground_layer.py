@@ -53,6 +53,10 @@ class GroundOptions:
     most_points_under: float = 0.2
     # from so many thicknesses of a smooth patch on.
     under_thicknesses: float = 1.5
+    # If this share of the map stands above the ground, some of it stands beside it. Gaps surround a roof.
+    standing_share: float = 0.3
+    # So many points are then at its feet, in square roots of all on the ground. A round clearing has about ten.
+    least_rim: float = 0.5
     # In a layer of so many cells, only small bumps count as scatter. Wide ones are errors of the map.
     large_cells: int = 300
     # These stay below this share of that thickness, or half of the scatter of grass.
@@ -93,6 +97,7 @@ class GroundLayer:
 class _Sheets:
     """n points, and the m smooth patches that stand for their cells."""
 
+    near: Ints  # (n, k) the rows of each patch
     middle_m: Floats  # (n,) the median difference of each patch
     terms: Floats  # (n, 10) its derivatives by a similarity and by doming
     sheet: Ints  # (n,) -1 for a rough patch
@@ -138,25 +143,40 @@ def find_ground_layer(
         scatter_m=scatter_m,
         is_tight=scatter_m < max(options.most_scatter * sheets.thickness_m, options.grass_scatter_m),
     )
-    if len(cells) < options.fewest_cells:
+    if len(cells) < options.fewest_cells or _is_island(above_m[rows], sheets.near, options):
         return layer
-    if layer.is_tight and _is_lowest(layer, points, options.under_thicknesses * layer.thickness_m, options):
+    of_patches_m = sheets.middle_m - sheets.terms @ best.errors
+    depth_m = options.under_thicknesses * layer.thickness_m
+    most_under = options.most_points_under * is_on_layer.sum()
+    if layer.is_tight and _count_under(points[rows], above_m[rows], of_patches_m, depth_m) < most_under:
         return replace(layer, is_ground=True)
 
     # A large layer may be bent, as the map is.
     is_wide = len(cells) > options.open_share * len(sheets.lowest)
-    is_large = len(cells) >= options.large_cells and _is_lowest(layer, points, OUTLIER_SIGMAS * scatter_m, options)
+    n_under = _count_under(points[rows], above_m[rows], of_patches_m, max(depth_m, OUTLIER_SIGMAS * scatter_m))
+    is_large = len(cells) >= options.large_cells and n_under < most_under
     most_bumps_m = max(options.most_bumps * layer.thickness_m, options.grass_scatter_m / 2.0)
     is_even = _measure_bumps(points[rows[cells]], residuals_m) < most_bumps_m
-    return replace(layer, is_ground=(is_wide or is_large) and is_even)
+    return replace(layer, is_ground=bool((is_wide or is_large) and is_even))
 
 
-def _is_lowest(layer: GroundLayer, points: Floats, depth_m: float, options: GroundOptions) -> bool:
-    """Whether few of the points (n, 3) lie deeper under a layer. Those without near neighbours are wrong matches."""
+def _is_island(above_m: Floats, near: Ints, options: GroundOptions) -> bool:
+    """Whether much stands above a layer, but nothing on its rim, from the heights (n,) and the patches (n, k)."""
+    is_standing = above_m > STANDING_M
+    is_low = np.abs(above_m) < STANDING_M / 2.0
+    n_at_feet = np.sum(is_low & is_standing[near].any(axis=1))
+    return bool(is_standing.mean() > options.standing_share and n_at_feet < options.least_rim * np.sqrt(is_low.sum()))
+
+
+def _count_under(points: Floats, above_m: Floats, of_patches_m: Floats, depth_m: float) -> int:
+    """The number of points (n, 3) that show something under a layer, from their heights (n,) and their patches'."""
+    # In a noisy patch, half of the points lie under the layer.
+    is_noise = (np.abs(of_patches_m) < depth_m) & (above_m > -STANDING_M)
+    under = points[(above_m < -depth_m) & ~is_noise]
+    # Wrong matches have no near neighbours.
     tree = cKDTree(points)
     usual_m = np.median(tree.query(points[:: 1 + len(points) // SAMPLE_POINTS], [3])[0])
-    n_under = np.sum(tree.query(points[layer.above_m < -depth_m], [3])[0] < _LONE_SPACINGS * usual_m)
-    return bool(n_under < options.most_points_under * layer.is_on_layer.sum())
+    return int(np.sum(tree.query(under, [3])[0] < _LONE_SPACINGS * usual_m))
 
 
 def _measure_bumps(points: Floats, residuals_m: Floats) -> float:
@@ -186,11 +206,12 @@ def _segment(
 
     cell = np.unique(points[:, :2] // (options.cell_share * distance_m), axis=0, return_inverse=True)[1].ravel()
     smoothest = argmin_by_group(thickness_m, cell)
+    lowest = argmin_by_group(middle_m, cell)
     on_terrain = points - np.outer(differences_m, (0.0, 0.0, 1.0))
     upward = np.column_stack([-slope, np.ones(len(points))])
     doming = np.column_stack(quadratic_terms(*points[:, :2].T)[3:])
     terms = np.hstack([similarity_terms(on_terrain - on_terrain.mean(axis=0), upward), doming])
-    return _Sheets(middle_m, terms, sheet, smoothest[is_smooth[smoothest]], argmin_by_group(middle_m, cell), limit_m)
+    return _Sheets(near, middle_m, terms, sheet, smoothest[is_smooth[smoothest]], lowest, limit_m)
 
 
 def _choose_ground(sheets: _Sheets, distance_m: float, options: GroundOptions) -> _Candidate | None:

@@ -22,7 +22,7 @@ _NOTABLE_SHARE = 0.02
 # A surface has at least this share of the objects of a map; some are new.
 _SHARED_OBJECTS = 0.25
 # Returns that are all classed as ground need this share. Some programs give each point that class.
-_SHARED_BY_GROUND = 0.7
+_SHARED_BY_GROUND = 0.5
 # The heights of neighbours on houses and trees correlate at least so much. Those of wrong matches do not.
 _LEAST_CORRELATION = 0.3
 _OPEN_SHARE = 0.9  # of the patches of an open site are smooth

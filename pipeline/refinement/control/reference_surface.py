@@ -126,6 +126,8 @@ class ReferenceSurface:
         cube = ((mixed - mixed.min(axis=0)) / (_SPACING_SHARE * distance_m)).astype(np.int64)
         thinned = mixed[np.unique(np.ravel_multi_index(tuple(cube.T), cube.max(axis=0) + 1), return_index=True)[1]]
         noise_m = self._index(thinned, mixed[:SAMPLE_POINTS])
+        # Also those in pits and narrow streets, which the top of a laser's returns lacks.
+        self._all_tree, self._all_heights = self._tree, thinned[:, 2]
         if is_laser:
             noise_m = min(noise_m, _measure_ground_noise(select_lowest(thinned, self.spacing_m)))
             if not (is_top := find_top_returns(thinned, self.spacing_m, noise_m)).all():
@@ -331,11 +333,11 @@ class ReferenceSurface:
     def measure_gaps(self, points: Floats) -> Floats:
         """(m,) how far those of some points (n, 3) that the survey covers lie above the return at their place."""
         covered = self._select_covered(points)
-        return covered[:, 2] - self.find_nearest_heights(covered)
+        return covered[:, 2] - self._returns[self._tree.query(covered[:, :2])[1], 2]
 
     def find_nearest_heights(self, points: Floats) -> Floats:
-        """(n,) those of the returns nearest in the plan to points (n, 3)."""
-        return self._returns[self._tree.query(points[:, :2])[1], 2]
+        """(n,) those of the returns nearest in the plan to points (n, 3), on top or not."""
+        return self._all_heights[self._all_tree.query(points[:, :2])[1]]
 
     def search_finely(self, points: Floats) -> Floats:
         """(3,) the best level shift within about a step. Flat roofs show it, although no plane does."""

@@ -108,3 +108,49 @@ def test_rasters_in_a_folder_count_only_without_lidar_tiles(tmp_path):
     assert find_tiles(str(tmp_path)) == (raster,)
     (tmp_path / "b.laz").touch()
     assert find_tiles(str(tmp_path)) == (tmp_path / "b.laz",)
+
+
+def list_cells():
+    """x, y and z of SLOPE_M, without a corner, a row and two columns."""
+    is_kept = (ROW + COLUMN > 5) & (ROW != 9) & ((COLUMN < 12) | (COLUMN > 13))
+    cells = np.dstack([PLACE.c + COLUMN + 0.5, PLACE.f - ROW - 0.5, SLOPE_M])
+    return cells[is_kept], np.where(is_kept, SLOPE_M, np.nan)
+
+
+@pytest.mark.parametrize("order", ["rows", "columns", "random"])
+@pytest.mark.parametrize(
+    ("header", "line"),
+    [
+        ("", "{0:.2f} {1:.2f} {2:.2f}\n"),
+        ("\ufeffX,Y,Z\r\n", "{0},{1},{2}\r\n"),
+        ("# DGM1\nHochwert\tRechtswert\tZ\n", "{1}\t{0}\t{2}\n"),
+        ("x;y;z\n", "{0};{1};{2}\n"),
+        ("", "   {0:12.2f}  {1:12.2f}  {2:8.2f}\n"),
+    ],
+)
+def test_an_xyz_grid_may_have_any_order_and_gaps(tmp_path, order, header, line):
+    cells, expected_m = list_cells()
+    rows = {
+        "rows": ...,
+        "columns": np.lexsort(cells.T[1::-1]),
+        "random": np.random.default_rng(0).permutation(len(cells)),
+    }
+    text = header + "".join(line.format(*cell) for cell in cells[rows[order]])
+    (tmp_path / "a.xyz").write_bytes((text.replace(".", ",") if ";" in line else text).encode())
+    (tmp_path / "a.prj").write_text(CRS("EPSG:32617").to_wkt("WKT1_ESRI"))
+    assert heights_m(tmp_path / "a.xyz") == pytest.approx(expected_m, nan_ok=True)
+
+
+@pytest.mark.parametrize(
+    ("spoil", "found"),
+    [
+        (lambda text: text[:-18], "cut off"),
+        (lambda text: text + "500001.5 4100001.5 high\n", "high"),
+        (lambda text: text + "500001.83 4100001.21 150\n500007.77 4100003.12 150\n", "no regular grid"),
+    ],
+)
+def test_a_text_that_is_no_xyz_grid_is_refused(tmp_path, spoil, found):
+    (tmp_path / "a.xyz").write_text(spoil("".join(f"{x} {y} {z:.2f}\n" for x, y, z in list_cells()[0])))
+    with pytest.raises(InputError) as refusal:
+        read_height_tile(tmp_path / "a.xyz", "navd88", crs="EPSG:32617")
+    assert found in refusal.value.found

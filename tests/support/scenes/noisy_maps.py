@@ -44,13 +44,16 @@ class NoisyMap:
     shift_m: tuple = (0.0, 0.0)  # of the reference from the map: east and north
     slope: tuple = (0.0, 0.0)  # of the reference against the map, likewise
     seed: int = 0
+    crowns: float = 0.0  # the share of the photo's width with trees that the reference lacks
+    under: float = 0.0  # the share of the points that lie 3 m under the ground
+    has_datum: bool = True  # of the tiles
 
     def list_true_errors(self):
         """(count, 3) of the points, if the reference is the truth."""
         _, rays, depth_m = self._draw_depths()
         return _CENTRE + rays * depth_m[:, None] - self._move(_CENTRE + rays * _cast(rays)[:, None])
 
-    def score(self, folder, kind):
+    def score(self, folder, kind, **settings):
         """Runs the stage `score`; returns the facts of the whole run."""
         folder.mkdir(exist_ok=True)
         context = make_context(folder)
@@ -60,7 +63,7 @@ class NoisyMap:
         context.tables["poses"] = POSES.from_rows(row | nadir for row in context.tables["poses"].to_pylist())
         context.tables["pairs"] = PAIRS.from_rows([])
         self._write_points(folder / "points", self._write_depths(folder / "depths"))
-        STAGES["score"].run(ScoreConfig(**self._write_reference(folder, kind)), context)
+        STAGES["score"].run(ScoreConfig(**self._write_reference(folder, kind) | settings), context)
         written = PointDataset(folder / "points")
         accuracy = summarize_errors(written, sample_points(written)).to_json()
         accuracy["depth"] = predict_depth_error(folder / "depths", "epitransfer")
@@ -79,6 +82,10 @@ class NoisyMap:
         depth_m = _cast(rays) * (1.0 + self.depth_scale) + self.dome_m * (radius / radius.max()) ** 2
         depth_m += rng.normal(0.0, self.noise * NOISE_M, self.count)
         depth_m[: round(self.outliers * self.count)] -= 2.0
+        u, v = pixels.T
+        depth_m -= (u < self.crowns * CAMERA.width) * (6.0 + 2.0 * np.sin(u / 9.0) * np.sin(v / 11.0))
+        is_under = np.arange(self.count) >= self.count * (1.0 - self.under)
+        depth_m[is_under] = _cast(rays[is_under]) + 3.0
         return pixels, rays, depth_m
 
     def _write_depths(self, folder):
@@ -128,8 +135,9 @@ class NoisyMap:
         if kind in {"rasters", "terrain"}:
             raster = write_raster(folder / "model.tif", _to_grid(returns), 0.3)
             return {"lidar": str(raster), "lidar_kind": "surface" if kind == "rasters" else "auto"}
+        crs = "EPSG:32617+5703" if self.has_datum else "EPSG:32617"
         classes = np.full(len(returns), 2 if kind == "ground returns" else 1, np.uint8)
-        return {"lidar": str(write_tile(folder / "tile.las", _to_grid(returns), classification=classes))}
+        return {"lidar": str(write_tile(folder / "tile.las", _to_grid(returns), crs, classification=classes))}
 
     def _draw_noise(self, xy, rng):
         """A laser enters the plants, which grow in square plots."""

@@ -215,7 +215,11 @@ def _run_flight(out: Path, trials: list[str], case: tuple[str, str, int]) -> lis
             is_kept = (above_m >= _LOW_M) | (trial != "no ground")
             errors_m = (points.errors_m[:, 2] + added_m)[is_judged & is_kept]
             if trial == "tie":
-                row = _tie(folder, run, reference, survey) | {"untied": measure_errors(points)["horizontal_m"]}
+                untied = {
+                    "untied": measure_errors(points)["horizontal_m"],
+                    "untied_sigma": require(RunFolder(run).facts.fuse.accuracy).horizontal_m,
+                }
+                row = _tie(folder, run, reference, survey) | untied
             else:
                 with _change_points(run, points, added_m, is_kept):
                     row = _score(folder, run, reference, errors_m, points.zero_m)

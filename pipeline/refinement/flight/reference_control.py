@@ -186,7 +186,9 @@ class ReferenceControl:
         survey_m = self.surface.sigma_m
         effect = np.zeros((problem.n_frames, 6, 6 + len(_OF_TIES)))
         effect[:, 3:, :3] = np.eye(3)
-        of_survey_m = LEVEL_PER_VERTICAL * survey_m, LEVEL_PER_VERTICAL * survey_m, survey_m
+        # Terrain has no walls. The ties would take the noise of its slopes for a place that its fit has not found.
+        unfound_m = sigma_m[:2] if self.ground_fit else np.zeros(2)
+        of_survey_m = *np.hypot(LEVEL_PER_VERTICAL * survey_m, unfound_m), survey_m
         of_datum, of_reference = ([f"{what}_{axis}_m" for axis in _AXES] for what in ("datum", "reference"))
         shared = replace(
             shared,

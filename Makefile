@@ -107,7 +107,7 @@ run: $(CORE)
 	$(BIN)/epitransfer run --strict --brief --jobs $(JOBS) --out "$${OUT:-runs/$$name}" -- "$$WORKFLOW"
 
 paper: $(READY) $(if $(WORKFLOW),,example/workflow.toml)
-	$(BIN)/python -m docs.paper "$${WORKFLOW:-workflows/paper.toml}" "$${OUT:-runs/paper}" --jobs $(JOBS)
+	$(BIN)/python -m docs.paper "$${WORKFLOW:-workflows/paper.toml}" "$${OUT:-runs/paper}" --jobs $(JOBS) $(if $(WORKFLOW),,--example)
 
 season: $(if $(filter no,$(SITES)),$(CORE),$(WEBMAP))
 	@test -n "$$SEASON" || { echo "usage: make season SEASON=folder" >&2; exit 2; }

@@ -27,6 +27,7 @@ from pipeline.report.error_figures import sensitivity_figures
 from pipeline.report.figures import DEPTH_COLORMAP, DIVERGING_COLORMAP, Figure
 from pipeline.report.photo_figures import degeneracy_figures, epipole_figures, overlay_rows
 from pipeline.report.run_data import RunData
+from pipeline.simulation.site import COMPOUND_CRS, UNDULATION_M
 from stages.runs.registry import STAGES
 
 try:
@@ -40,6 +41,13 @@ except ModuleNotFoundError:
 _PANEL_INCHES = 4.2
 _CAPTION_LETTERS = 60
 _CURVES_PER_ROW = 3
+EXAMPLE_SETTINGS = (
+    "--set=ingest.height_datum=navd88",
+    f"--set=ingest.geoid={UNDULATION_M}",
+    f"--set=ingest.crs={COMPOUND_CRS}",
+    "--set=score.control_height_datum=navd88",
+)
+"""The protocol is for any country, so it has none of them."""
 
 
 def _choose_networks() -> dict[str, object]:
@@ -123,9 +131,12 @@ def main() -> int:
     parser.add_argument("workflow", type=Path)
     parser.add_argument("run", type=Path)
     parser.add_argument("--jobs", type=int)
+    parser.add_argument("--example", action="store_true", help="add the CRS and the height datums of the example")
     options = parser.parse_args()
     words = ["run", "--brief", f"--out={options.run}"]
     words += [f"--set={key}={json.dumps(value)}" for key, value in _choose_networks().items()]
+    if options.example:
+        words += EXAMPLE_SETTINGS
     if options.jobs:
         words.append(f"--jobs={options.jobs}")
     command = [sys.executable, "-m", "epitransfer", *words, "--", options.workflow]

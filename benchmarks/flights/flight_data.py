@@ -64,6 +64,11 @@ class PublicFlight:
     names: tuple[str, ...] = ()  # Of the photos, if only some of the folder are taken
 
 
+# Its three marks meet within a pixel, on the mapped ground. Its coordinates lie 5 m above that ground and 2 m aside.
+# A far-off checkpoint counts, so the list lacks it.
+_MISSURVEYED_TARGET = "StkdT_12379"
+
+
 def convert_swindale(read: Callable[[str], str], out: Path) -> None:
     """Copies ImageGeolocation.csv, and writes gcp_list.txt for the photos that are present."""
 
@@ -79,6 +84,7 @@ def convert_swindale(read: Callable[[str], str], out: Path) -> None:
             mark = f"{row['image_x']} {row['image_y']} {names[row['img_name']]}"
             marks.setdefault(row["target_name"], []).append(mark)
     checkpoints = [name for name in marks if len(marks[name]) >= 3][1::2]
+    marks.pop(_MISSURVEYED_TARGET, None)
     # The source names the grid only. Its usual heights (ODN) are assumed.
     lines = ["EPSG:27700+5701", "x y z column row image name sigma_horizontal_m sigma_vertical_m"]
     for name, seen in marks.items():

@@ -29,8 +29,6 @@ _CHANGED_SHARE, _SQUARE_M, _MOST_CHANGE_M = 0.1, 40.0, 2.0
 # The draw of a stand-in changes the horizontal error by a factor of two, so a few trials say little.
 _TRIALS = 7
 _FEWEST_MARKS = 3
-# Its survey is metres off, while all others fit.
-_WRONG_TARGET = "CHK-StkdT_12379"
 
 
 def make_stand_in(dense: Floats, rng: np.random.Generator) -> Floats:
@@ -52,7 +50,7 @@ def main(run: Path) -> None:
     listed = CACHE / "swindale" / "gcp_list.txt"
     crs, marks = listed.read_text(encoding="utf-8").partition("\n")[0], pd.read_csv(listed, sep=" ", skiprows=1)
     marks["name"] = "CHK-" + marks["name"].str.removeprefix("CHK-")
-    marks = marks[(marks.groupby("name")["name"].transform("size") >= _FEWEST_MARKS) & (marks["name"] != _WRONG_TARGET)]
+    marks = marks[marks.groupby("name")["name"].transform("size") >= _FEWEST_MARKS]
     print("| trial | targets | across | up | error / sigma | left out as changed |\n|---|---|---|---|---|---|")
     with tempfile.TemporaryDirectory() as scratch:
         copy, file = Path(scratch, "run"), Path(scratch, "gcp_list.txt")

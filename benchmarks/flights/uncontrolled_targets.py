@@ -27,8 +27,6 @@ from pipeline.geometry.arrays import Floats
 _FEWEST_MARKS = 3
 # Photos that are further from the log do not count in the fit.
 _MISPLACED_M = 15.0
-# Its survey is metres off, while all others fit.
-_WRONG_TARGET = "StkdT_12379"
 
 
 def measure_ours(run: Path, crs: str, marks: pd.DataFrame) -> dict[str, Floats]:
@@ -81,7 +79,7 @@ def main(run: Path, model: Path) -> None:
         "EpiTransfer": measure_ours(run, crs, marks),
         "COLMAP": measure_colmap(run, crs, marks, pycolmap.Reconstruction(model)),
     }
-    names = sorted(maps["EpiTransfer"].keys() & maps["COLMAP"].keys() - {_WRONG_TARGET})
+    names = sorted(maps["EpiTransfer"].keys() & maps["COLMAP"].keys())
     print("| without control points | targets | across | up |\n|---|---|---|---|")
     for label, by_name in maps.items():
         errors = np.array([by_name[name] for name in names])

@@ -28,7 +28,7 @@ def describe_accuracy_by_topic(facts: RunFacts, checkpoints: Mapping[str, Any] |
     found = assess(facts, checkpoints)
     rows = tabulate_accuracy(facts, found)[1:]
     notes = [*list_notes(facts, found)]
-    checks = [one.text for one in notes if one.label == "Checks"]
+    checks = [one.text for one in notes if one.label in {"Checks", "Far off", "Left out", "Slope", "Crowns"}]
     if found.checkpoints:
         checks.append(f"{pluralize(found.checkpoints, 'checkpoint')}.")
     topics = {

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import partial
-from operator import attrgetter
 from typing import Annotated, Any, ClassVar, Literal
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
 from pipeline.engine._acceptance import Acceptance, Criterion
-from pipeline.engine._error_bounds import ErrorBound, choose_bound, list_measured_bounds
+from pipeline.engine._checkpoints import BOTH_CAUSES, find_far_checkpoints, label_far_checkpoints, list_unmeasured
+from pipeline.engine._error_bounds import ErrorBound, GateFigure, find_gate_figure
 from pipeline.engine.assessment import Assessment, Evidence, assess
-from pipeline.engine.facts import FlownCoverage, RunFacts
+from pipeline.engine.facts import NO_FIT, FlownCoverage, RunFacts
+from pipeline.engine.findings import describe_small_score
 from pipeline.engine.progress import list_first, pluralize
 from pipeline.engine.verdict import Judgement, Verdict, is_unusable
 
@@ -23,23 +25,34 @@ _ERRORS = {
     "vertical": "the absolute vertical error",
     "within": "the relative vertical error",
 }
-_TYPED_NUMBER = re.compile(r"\s*+([-+]?[\d.,]++(?:e[-+]?\d++)?)\s*+(\S*+)\s*+")
+_TYPED_NUMBER = re.compile(r"\s*+([-+]?[\d.,]++(?:e[-+]?\d++)?)(.*)")
 # How many of each make one.
-_PER_METRE = {"": 1.0, "m": 1.0, "cm": 100.0, "mm": 1000.0}
+_PER_METRE = {
+    **dict.fromkeys(("", "m", "metre", "metres", "meter", "meters"), 1.0),
+    "cm": 100.0,
+    "mm": 1000.0,
+    **dict.fromkeys(("ft", "foot", "feet", "'"), 1.0 / 0.3048),
+    **dict.fromkeys(("usft", "ftus", "us-ft", "usfeet", "sft", "ussurveyft", "ussurveyfeet"), 3937 / 1200),
+    **dict.fromkeys(("in", "inch", "inches", '"'), 1.0 / 0.0254),
+}
 _PER_SHARE = {"": 1.0, "%": 100.0}
 _IMPROVE = "add control points (refine.control_points), or tie the map to LiDAR (refine.reference)"
+_MOST_NAMES = 4
 
 
 def _parse_limit(units: Mapping[str, float], example: str, given: Any) -> Any:
-    if not isinstance(given, str):
+    # A bool would pass for the number 1.
+    if not isinstance(given, str | bool):
         return given
-    found = _TYPED_NUMBER.fullmatch(given.lower())
-    if found is None or found[2] not in units:
+    found = _TYPED_NUMBER.fullmatch(str(given).lower())
+    if found is None or (unit := "".join(found[2].split())) not in units:
         raise ValueError(f"a limit such as {example}; for none, remove the key")
-    return float(found[1].replace(",", ".")) / units[found[2]]
+    return float(found[1].replace(",", ".")) / units[unit]
 
 
-_Length = Annotated[float, Field(gt=0.0), BeforeValidator(partial(_parse_limit, _PER_METRE, '0.1 or "10 cm"'))]
+_Length = Annotated[
+    float, Field(gt=0.0), BeforeValidator(partial(_parse_limit, _PER_METRE, '0.1, "10 cm" or "0.3 ft"'))
+]
 _Share = Annotated[float, Field(ge=0.0, le=1.0), BeforeValidator(partial(_parse_limit, _PER_SHARE, '0.8 or "80 %"'))]
 
 
@@ -59,6 +72,12 @@ class AcceptConfig(BaseModel):
         description="Least share with measured points, from 0 to 1: of export.area, or else of the flown ground (1)",
     )
     measured: bool = Field(default=False, description="Whether each error must be measured over the whole map")
+
+    @model_validator(mode="after")
+    def _check_measured(self) -> AcceptConfig:
+        if self.measured and not (self.horizontal_m or self.vertical_m or self.within_m):
+            raise ValueError("accept.measured = true tests nothing without accept.horizontal_m, vertical_m or within_m")
+        return self
 
     @property
     def tests_coverage(self) -> Literal[True] | None:
@@ -96,58 +115,64 @@ def _list_criteria(config: AcceptConfig, facts: RunFacts, judgement: Judgement) 
 def _check_error(
     facts: RunFacts, assessment: Assessment, name: str, limit_m: float, *, must_be_measured: bool
 ) -> Criterion:
-    limit = f"accept.{name}_m = {limit_m}"
-    figure = getattr(assessment, name)
-    if figure is None or not assessment.has_unit:
+    demand = ", accept.measured = true" if must_be_measured else ""
+    limit = f"accept.{name}_m = {float(f'{limit_m:.6g}')}{demand}"
+    if getattr(assessment, name) is None or not assessment.has_unit:
         return Criterion(False, f"{_ERRORS[name]} is not known in metres ({limit})")
-    measured = list_measured_bounds(facts, name)
-    bound = choose_bound(assessment, name, measured, must_be_measured=must_be_measured)
-    if bound is None:
-        found = _describe_widest(facts, measured) if measured else "only predicted"
-        statement = f"{_ERRORS[name]} is {_format_beside(figure.value, limit_m)} m, but {found}"
-        demand = ", accept.measured = true" if must_be_measured else ""
-        return Criterion(False, f"{statement} ({limit}{demand})", _suggest_measurement(facts, name))
-    # The marks of a checkpoint are more accurate than a point of the map.
-    noise_m = assessment.local.value if assessment.local and name == "vertical" else 0.0
-    if bound.source is Evidence.CHECKPOINTS and bound.value_m <= limit_m < noise_m:
-        statement = (
-            f"the noise of single heights is {_format_beside(noise_m, limit_m)} m, which checkpoints do not show"
-        )
-        return Criterion(False, f"{statement} ({limit})", "fly lower, or with more overlap")
-    statement = f"{_ERRORS[name]} {_describe_bound(facts, bound, measured, limit_m)} ({limit})"
-    return Criterion(bound.upper_m <= limit_m, statement, _suggest_remedy(facts, bound, name, limit_m))
+    if name != "within" and (unmeasured := list_unmeasured(facts)):
+        statement = f"{_ERRORS[name]} is not known: an earlier version left out the far-off {list_first(unmeasured)}"
+        return Criterion(False, f"{statement} ({limit})", "run the flight again (epitransfer run --out RUN)")
+    if _is_refuted_by_misfit(facts, limit_m):
+        remedy = "either the reference or the map is wrong: check the reference, and remove it from [score] if it is"
+        return Criterion(False, f"{_ERRORS[name]} is not known: {NO_FIT} ({limit})", remedy)
+    figure = find_gate_figure(facts, assessment, name, must_be_measured=must_be_measured)
+    finding, remedy = _explain_figure(facts, figure, name, limit_m)
+    return Criterion(figure.value_m <= limit_m, f"{_ERRORS[name]} {finding} ({limit})", remedy)
 
 
-def _describe_bound(facts: RunFacts, bound: ErrorBound, measured: Sequence[ErrorBound], limit_m: float) -> str:
-    upper = _format_beside(bound.upper_m, limit_m)
-    if bound.source is not Evidence.PREDICTION:
-        return f"is up to {upper} m: {bound.value_m:.3g} m was {_describe_measurement(facts, bound)}"
-    if measured and not any(one.spans_map for one in measured):
-        return f"is {upper} m, predicted, since it was {_describe_widest(facts, measured)}"
-    return f"is {upper} m, predicted"
+def _is_refuted_by_misfit(facts: RunFacts, limit_m: float) -> bool:
+    """A map must not pass by its prediction once it is too bad to be measured."""
+    registered, heights = facts.score.registration, facts.score.heights
+    if registered is None or registered.problem != NO_FIT:
+        return False
+    # A small part may be too small to fit, which is no fault of the map.
+    return not describe_small_score(facts) or (heights is not None and heights.sigma_m > limit_m)
 
 
-def _describe_widest(facts: RunFacts, measured: Sequence[ErrorBound]) -> str:
-    return _describe_measurement(facts, max(measured, key=attrgetter("span")))
+def _explain_figure(facts: RunFacts, figure: GateFigure, name: str, limit_m: float) -> tuple[str, str]:
+    """Which term of the rule decides, as a phrase that follows the name of the error; and what would lower it."""
+    largest, tightest = figure.largest, figure.tightest
+    if largest and (largest.value_m > limit_m or largest.value_m == figure.value_m):
+        finding = f"is {_format_beside(largest.value_m, limit_m)} m, {_describe_measurement(largest)}"
+        far = find_far_checkpoints(facts) if largest.source is Evidence.CHECKPOINTS else {}
+        if not far:
+            return finding, _IMPROVE
+        names = list_first(label_far_checkpoints(far.items()), _MOST_NAMES)
+        return f"{finding}, with {names}", f"at the far-off checkpoints, {BOTH_CAUSES}"
+
+    if tightest and tightest.upper_m == figure.value_m:
+        finding = f"is up to {_format_beside(tightest.upper_m, limit_m)} m: {tightest.value_m:.3g} m was"
+        return f"{finding} {_describe_measurement(tightest)}", _suggest_precision(tightest, name, limit_m)
+
+    measured = f"{largest.value_m:.3g} m was {_describe_measurement(largest)}" if largest else ""
+    remedy = _suggest_precision(tightest, name, limit_m) if tightest else _suggest_measurement(facts, name)
+    if math.isinf(figure.value_m):
+        return f"is not shown for the whole map: {measured or 'it is only predicted'}", remedy
+    finding = f"is {_format_beside(figure.value_m, limit_m)} m, predicted"
+    return f"{finding}, and {measured}" if measured else finding, "; or ".join(dict.fromkeys([remedy, _IMPROVE]))
 
 
-def _describe_measurement(facts: RunFacts, bound: ErrorBound) -> str:
+def _describe_measurement(bound: ErrorBound) -> str:
     text = "measured against the reference"
     if bound.source is Evidence.CHECKPOINTS:
         text = f"measured at {pluralize(bound.checkpoints, 'checkpoint')}"
-        if far_off := facts.refine.checkpoints_far_off:
-            text += f", without the far-off {list_first(far_off)}"
     if bound.spans_map:
         return text
     share = f"only {100.0 * bound.span:.0f} % of" if bound.span else "not all of"
     return f"{text}, spanning {share} the map"
 
 
-def _suggest_remedy(facts: RunFacts, bound: ErrorBound, name: str, limit_m: float) -> str:
-    if bound.source is not Evidence.PREDICTION and bound.value_m > limit_m:
-        return _IMPROVE
-    if bound.source is Evidence.PREDICTION or not bound.spans_map:
-        return f"{_suggest_measurement(facts, name)}; or {_IMPROVE}"
+def _suggest_precision(bound: ErrorBound, name: str, limit_m: float) -> str:
     if bound.source is Evidence.REFERENCE:
         better = "a denser reference" if name == "within" else "checkpoints all round the site"
         return f"{better} may show {_ERRORS[name]} more precisely"

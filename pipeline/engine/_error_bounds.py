@@ -1,23 +1,24 @@
-"""The error that a map is shown not to exceed, as a whole: the figure that a limit of `[accept]` is held against.
+"""The figure that a limit of `[accept]` is held against.
 
-A measurement counts with its upper bound, and speaks for the whole map only if it spans it.
-The prediction speaks for the whole map, unless a measurement exceeds it.
+    figure = max(measured, min(predicted, bound))
+
+`bound` is the upper bound of a measurement that spans the map. It assumes normal errors.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from operator import attrgetter
 
 import numpy as np
 
+from pipeline.engine._checkpoints import list_open_points
 from pipeline.engine._rounding import format_bound
 from pipeline.engine._span import CHECKPOINT_MARGIN, LEAST_SPAN, measure_extrapolation, measure_span, parse_places
 from pipeline.engine.assessment import Assessment, ErrorFigure, Evidence, measure_by_reference
 from pipeline.engine.facts import CheckpointErrors, MapPart, MapRegistration, RunFacts, SurveyError
-from pipeline.engine.findings import MOST_FAR_CHECKPOINTS
 
 _SIGMAS = 2.0
 # The chance that the error exceeds its bound; as for two sigmas.
@@ -52,29 +53,41 @@ class ErrorBound:
         return next((int(n) for n in counts if without_chance_m * _find_chance_factor(int(n)) <= limit_m), None)
 
 
-def list_measured_bounds(facts: RunFacts, name: str) -> list[ErrorBound]:
-    """What the reference and each list of checkpoints say about "horizontal", "vertical" or "within"."""
-    by_checkpoints = [
+@dataclass(frozen=True, slots=True)
+class GateFigure:
+    """The three terms of the rule, for one error of a map."""
+
+    measurements: Sequence[ErrorBound]  # of the reference, and of each list of checkpoints
+    predicted_m: float  # infinite if there is none, or if it may not count
+
+    @property
+    def largest(self) -> ErrorBound | None:
+        """The measurement that gives `measured`."""
+        return max(self.measurements, key=attrgetter("value_m"), default=None)
+
+    @property
+    def tightest(self) -> ErrorBound | None:
+        """The one that gives `bound`."""
+        return min((one for one in self.measurements if one.spans_map), key=attrgetter("upper_m"), default=None)
+
+    @property
+    def value_m(self) -> float:
+        """Infinite if nothing speaks for the whole map."""
+        measured_m = self.largest.value_m if self.largest else 0.0
+        bound_m = self.tightest.upper_m if self.tightest else math.inf
+        return max(measured_m, min(self.predicted_m, bound_m))
+
+
+def find_gate_figure(facts: RunFacts, assessment: Assessment, name: str, *, must_be_measured: bool) -> GateFigure:
+    """For "horizontal", "vertical" or "within"."""
+    by_checkpoints = (
         bound_by_checkpoints(facts, stage.checkpoints, stage.checkpoint_places_m, name)
         for stage in (facts.refine, facts.score)
         if stage.checkpoints and name in _AXES
-    ]
-    return [*_bound_by_reference(facts, name), *by_checkpoints]
-
-
-def choose_bound(
-    assessment: Assessment, name: str, measured: Sequence[ErrorBound], *, must_be_measured: bool
-) -> ErrorBound | None:
-    """The smallest bound that holds for the whole map; None if nothing speaks for all of it."""
-    speakers = [bound for bound in measured if bound.spans_map]
-    if not must_be_measured and (predicted := assessment.predicted.get(name)):
-        speakers.append(ErrorBound(Evidence.PREDICTION, predicted.value, predicted.value))
-    by_size = attrgetter("upper_m")
-    # Where a measurement exceeds a bound, that measurement counts, however small its part is.
-    holding = [
-        max([speaker, *(one for one in measured if one.value_m > speaker.upper_m)], key=by_size) for speaker in speakers
-    ]
-    return min(holding, key=by_size, default=None)
+    )
+    predicted = None if must_be_measured else assessment.predicted.get(name)
+    measurements = [*_bound_by_reference(facts, name), *filter(None, by_checkpoints)]
+    return GateFigure(measurements, predicted.value if predicted else math.inf)
 
 
 def _bound_by_reference(facts: RunFacts, name: str) -> Iterator[ErrorBound]:
@@ -98,28 +111,30 @@ def _bound_by_reference(facts: RunFacts, name: str) -> Iterator[ErrorBound]:
 
 
 def _add_sigmas(figure: ErrorFigure) -> float:
-    """If the table of accuracy prints a bound, it is that one."""
+    """Never less than a bound that the table of accuracy prints for this or any smaller error, which it rounds up."""
     size_m = abs(figure.value)
     sigma_m = figure.sigma or _UNKNOWN_SIGMA_SHARE * size_m
-    return float(format_bound(size_m, sigma_m) or size_m + _SIGMAS * sigma_m)
+    printed = format_bound(min(size_m, _SIGMAS * sigma_m), sigma_m)
+    return max(size_m + _SIGMAS * sigma_m, float(printed or 0.0))
 
 
-def bound_by_checkpoints(facts: RunFacts, checked: CheckpointErrors, places_m: _Places, name: str) -> ErrorBound:
-    """Each part of the map is tested by the checkpoints on it, and the worst part decides."""
+def bound_by_checkpoints(facts: RunFacts, checked: CheckpointErrors, places_m: _Places, name: str) -> ErrorBound | None:
+    """The checkpoints on each part of the map test it, and the worst part decides. None if all are vegetated."""
+    points = list_open_points(checked)
     parts = _list_large_parts(facts)
-    if not (parts and checked.points and all(point.name in places_m for point in checked.points)):
+    if checked.points and not points:
+        return None
+    if not (parts and points and all(point.name in places_m for point in points)):
         # Earlier versions did not record where the map lies.
-        rmse_m = checked.rmse_h_m if name == "horizontal" else checked.rmse_v_m
-        return ErrorBound(Evidence.CHECKPOINTS, rmse_m, rmse_m * _find_chance_factor(checked.n), 0.0, checked.n)
-    on_parts = _assign_to_parts(checked.points, places_m, parts)
-    bounds = [_bound_part(points, places_m, part, name) for part, points in zip(parts, on_parts, strict=True) if points]
+        rmse_m = (
+            _measure_rmse(points, name) if points else checked.rmse_h_m if name == "horizontal" else checked.rmse_v_m
+        )
+        return ErrorBound(Evidence.CHECKPOINTS, rmse_m, math.inf, 0.0, len(points) or checked.n)
+    on_parts = _assign_to_parts(points, places_m, parts)
+    bounds = [_bound_part(some, places_m, part, name) for part, some in zip(parts, on_parts, strict=True) if some]
+    worst = max(bounds, key=attrgetter("value_m"))
     span = min(bound.span for bound in bounds) if all(on_parts) else 0.0
-    far_off = len(facts.refine.checkpoints_far_off) if checked is facts.refine.checkpoints else 0
-    if far_off > MOST_FAR_CHECKPOINTS * (checked.n + far_off):
-        # The map may be wrong just there.
-        span = 0.0
-    worst = max(bounds, key=attrgetter("upper_m"))
-    return ErrorBound(Evidence.CHECKPOINTS, worst.value_m, worst.upper_m, span, worst.checkpoints)
+    return replace(worst, upper_m=max(bound.upper_m for bound in bounds), span=span)
 
 
 def _list_large_parts(facts: RunFacts) -> list[MapPart]:
@@ -138,8 +153,7 @@ def _assign_to_parts(
 
 
 def _bound_part(points: Sequence[SurveyError], places_m: _Places, part: MapPart, name: str) -> ErrorBound:
-    errors_m = np.array([point.error_m for point in points])[:, _AXES[name]]
-    rmse_m = float(np.sqrt(np.sum(errors_m**2) / len(points)))
+    rmse_m = _measure_rmse(points, name)
     measured = np.array([places_m[point.name][:2] for point in points])
     mapped = parse_places(part.places)
     span = measure_span(measured, mapped, CHECKPOINT_MARGIN)
@@ -147,6 +161,11 @@ def _bound_part(points: Sequence[SurveyError], places_m: _Places, part: MapPart,
     if span >= LEAST_SPAN:
         upper_m *= measure_extrapolation(measured, mapped)
     return ErrorBound(Evidence.CHECKPOINTS, rmse_m, upper_m, span, len(points))
+
+
+def _measure_rmse(points: Sequence[SurveyError], name: str) -> float:
+    errors_m = np.array([point.error_m for point in points])[:, _AXES[name]]
+    return float(np.sqrt(np.sum(errors_m**2) / len(points)))
 
 
 def _find_chance_factor(count: int) -> float:

@@ -11,6 +11,7 @@ from operator import attrgetter
 from statistics import fmean
 from typing import Any
 
+from pipeline.engine._checkpoints import list_open_points
 from pipeline.engine._references import CHECKPOINTS, Quantity, ReferenceKind, find_reference_kind
 from pipeline.engine._rounding import format_bound, format_estimate, format_metres, format_share
 from pipeline.engine.facts import (
@@ -128,12 +129,11 @@ def assess(facts: RunFacts, checkpoints: Mapping[str, Any] | None = None) -> Ass
         return found
     predicted = _predict(facts, facts.fuse.accuracy)
     measured = measure_by_reference(facts)
-    if checked := max(
-        filter(None, (facts.score.checkpoints, facts.refine.checkpoints)), key=lambda one: one.n, default=None
-    ):
+    lists = [one for one in (facts.score.checkpoints, facts.refine.checkpoints) if one and _count_open(one)]
+    if checked := max(lists, key=_count_open, default=None):
         rivals = {} if describe_small_score(facts) else measured
         measured |= _measure_by_checkpoints(checked, rivals, facts.score.reference_sigma_m)
-        found = replace(found, checkpoints=checked.n)
+        found = replace(found, checkpoints=_count_open(checked))
     leading = {name: figure for name, figure in measured.items() if not _only_confirms(figure, predicted.get(name))}
     if describe_small_score(facts) and "within" in leading:
         # A small part does not show how its heights fit the rest.
@@ -246,11 +246,16 @@ def _only_confirms(measured: ErrorFigure, predicted: ErrorFigure | None) -> bool
     return max(predicted.value, measured.value / 2.0) < (measured.sigma or 0.0)
 
 
+def _count_open(checked: CheckpointErrors) -> int:
+    """Earlier versions recorded only the number of all checkpoints."""
+    return len(list_open_points(checked)) if checked.points else checked.n
+
+
 def _measure_rmse(checked: CheckpointErrors) -> tuple[float, float]:
     """Horizontal and vertical, without the stated sigma of the survey, which the RMSE of ASPRS adds."""
     if not checked.points:
         return checked.rmse_h_m, checked.rmse_v_m
-    east, north, up = (fmean(point.error_m[axis] ** 2 for point in checked.points) for axis in range(3))
+    east, north, up = (fmean(point.error_m[axis] ** 2 for point in list_open_points(checked)) for axis in range(3))
     return math.sqrt(east + north), math.sqrt(up)
 
 
@@ -260,7 +265,7 @@ def _measure_by_checkpoints(checked: CheckpointErrors, others: _Figures, referen
     rmse_h_m, rmse_v_m = _measure_rmse(checked)
     rows = ("horizontal", rmse_h_m, 2, reference_m[0]), ("vertical", rmse_v_m, 1, reference_m[1])
     for name, rmse_m, axes, of_reference_m in rows:
-        share = 1.0 / math.sqrt(2.0 * axes * checked.n)
+        share = 1.0 / math.sqrt(2.0 * axes * _count_open(checked))
         other = others.get(name)
         # A few checkpoints may be right by chance, so the larger figure gives their sigma.
         if other and math.hypot(other.sigma or 0.0, of_reference_m) < share * max(rmse_m, other.value):

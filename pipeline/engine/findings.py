@@ -10,6 +10,13 @@ from enum import StrEnum
 from statistics import median
 
 from pipeline.engine import remarks
+from pipeline.engine._checkpoints import (
+    MARK_ERROR,
+    WRONG_SIGMAS,
+    find_far_checkpoints,
+    list_judged_points,
+    list_unmeasured,
+)
 from pipeline.engine._references import CHECKPOINTS, Quantity, find_reference_kind
 from pipeline.engine._rounding import format_metres, format_share
 from pipeline.engine.causes import OF_SINGLE_POINTS, describe_contradictions
@@ -52,12 +59,10 @@ _KEPT_PLAN = 0.5  # of the error that a focal length gives the depths; in an obl
 _LARGE_ERROR = 0.02  # of heights, as a share of the distance of the scene; ordinary flights stay below 1 %
 _USELESS_ERROR = 0.1  # the same share; ten times that of an ordinary flight
 _USUAL_PLACEMENT = 0.01  # sigma of the scale, and of the tilt in rad; more moves points more than in an ordinary flight
-WRONG_SIGMAS = 4.0  # chance does not explain four sigmas at one surveyed point, length or logged value
 DOUBTFUL_SIGMAS = 3.0  # chance does not explain three sigmas at half of the points
 _WRONG_SURVEY_SIGMAS = 6.0  # a survey that is a little worse than stated does not explain six
-MARK_ERROR = 0.001  # of the distance, about three pixels; the marks of surveyed points are often that far off
 _WRONG_SURVEY_ERROR = 0.01  # of the distance; a map with smaller errors still serves many purposes
-MOST_FAR_CHECKPOINTS = 0.2  # a few that are far off are mistakes in the list; a larger share may be the truth
+MOST_FAR_CHECKPOINTS = 0.0  # Has no effect; only for released programs
 _LEAST_WITHIN_TWO_SIGMAS = 0.9045  # of the errors against a reference: 95 %, less what one flight's sample explains
 # Of the errors of one part: with fewer, they are over twice their sigmas. One flight has only one tilt and one dome, so
 # it need not reach 95 %.
@@ -526,8 +531,8 @@ def _find_misfits(facts: RunFacts, points: Sequence[SurveyError], *, unusable: b
         found = []
         for point in points:
             axes = zip(point.error_m, point.sigma_m, strict=True)
-            in_sigmas, size_m = max((abs(error_m) / sigma_m, abs(error_m)) for error_m, sigma_m in axes)
-            if in_sigmas > sigmas and size_m > share * _distance_m(facts):
+            size_m = max((abs(error_m) for error_m, sigma_m in axes if abs(error_m) > sigmas * sigma_m), default=0.0)
+            if size_m > share * _distance_m(facts):
                 found.append((size_m, point.name))
         return sorted(found, key=lambda misfit: -misfit[0])
 
@@ -617,23 +622,22 @@ def _reference(facts: RunFacts) -> str | None:
 
 def _checkpoints(facts: RunFacts, *, unusable: bool = False) -> str | None:
     refine, expected = facts.refine, facts.fuse.accuracy
-    lists = (some.points for some in (facts.score.checkpoints, refine.checkpoints) if some)
-    points = [*{point.name: point for some in lists for point in some}.values()]
-    # Without control points, heights as logged or above take-off have no zero that could be wrong.
-    has_zero = refine.is_tied or facts.ingest.height_datum not in {"unknown", "takeoff"}
+    points = list_judged_points(facts)
     shift_m = median(point.error_m[2] for point in points) if points else 0.0
     errors = []
     for point in points:
-        (east, north, up), sigma_m = point.error_m, [*point.sigma_m]
-        error_m = [east, north, up if has_zero else up - shift_m]
+        error_m, sigma_m = [*point.error_m], [*point.sigma_m]
         if expected and not refine.is_tied and not find_loose_placement(facts):
             # The large sigma of the whole map would hide a bend. A loose map is known to be tilted.
-            error_m.append(up - shift_m)
+            error_m.append(error_m[2] - shift_m)
             sigma_m.append(min(sigma_m[2], max(expected.within_m, (expected.worst_m or 0.0) / 2.0)))
         errors.append(SurveyError(name=point.name, error_m=error_m, sigma_m=sigma_m))
-    off, far = _find_misfits(facts, errors, unusable=unusable), refine.checkpoints_far_off
-    are_many_far = len(far) > MOST_FAR_CHECKPOINTS * (len(points) + len(far))
-    return f"{_list_points(off, far)}, much more than predicted" if off or (are_many_far and not unusable) else None
+    # With the size that tables and maps show.
+    sizes_m = find_far_checkpoints(facts)
+    off = [(sizes_m.get(name, size_m), name) for size_m, name in _find_misfits(facts, errors, unusable=unusable)]
+    off.sort(key=lambda misfit: -misfit[0])
+    far = list_unmeasured(facts)
+    return f"{_list_points(off, far)}, much more than predicted" if off or (far and not unusable) else None
 
 
 def _list_points(off: Sequence[tuple[float, str]], far: Sequence[str]) -> str:
@@ -697,8 +701,9 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
         _reference,
     ),
     Doubt.CHECKPOINTS: Finding(
-        "At some checkpoints, the map is much further off than predicted.",
-        f"Check {CHECKPOINTS.to_check}. If these are right, the map is wrong: add control points.",
+        "At some checkpoints, the map and the survey differ much more than predicted. One of them is wrong there.",
+        f"Check {CHECKPOINTS.to_check}, and remove a wrong point from the list. If these are right, the map is wrong: "
+        "add control points.",
         _checkpoints,
         lambda facts: _checkpoints(facts, unusable=True),
     ),

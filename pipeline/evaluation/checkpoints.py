@@ -8,12 +8,14 @@ from typing import Any
 
 import numpy as np
 
+from pipeline.engine._checkpoints import is_vegetated
 from pipeline.engine.errors import EmptyResultError, MissingInformationError
 from pipeline.engine.progress import pluralize
 from pipeline.engine.remarks import ASPRS_MIN_CHECKPOINTS
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.refinement.control.checkpoint_marks import measure_checkpoints
 from pipeline.refinement.control.gcp_solver import (
     FEWEST_POINTS,
     GcpError,
@@ -66,7 +68,7 @@ def fit_reference_shift(points: Sequence[GroundControlPoint], flight: Flight, wh
             "points that are farther apart, or measure them in more photos"
         )
     control_m = np.array([point.surveyed_m for point in points]) + shift
-    without = tuple(seen.position_errors(shift))
+    without = tuple(measure_checkpoints(points, flight))
     return ReferenceShift(shift, covariance, control_m, tuple(residuals), tuple(errors), without, tuple(warnings))
 
 
@@ -112,17 +114,19 @@ def checkpoint_metrics(found: Sequence[GcpError], sigma_m: float, *, independent
     """The object `checkpoints` of metrics.json; None without checkpoints.
 
     The points are not `independent` if they determined the shift of the reference; each is then compared with the shift
-    of the others. The RMSE includes the survey error, as the ASPRS standard requires.
+    of the others. The RMSE includes the survey error, as the ASPRS standard requires. Vegetated points are listed,
+    but count only if there are no others.
     """
     if not found:
         return None
-    error = np.array([one.error_m for one in found])
     survey = np.array([np.full(3, sigma_m) if one.survey_sigma_m is None else one.survey_sigma_m for one in found])
-    x, y, z = np.mean(error**2 + survey**2, axis=0)
+    counted = [row for row, one in enumerate(found) if not is_vegetated(one.name)] or list(range(len(found)))
+    error = np.array([one.error_m for one in found])[counted]
+    x, y, z = np.mean(error**2 + survey[counted] ** 2, axis=0)
     rmse_h, rmse_v, rmse_3d = (float(np.sqrt(square)) for square in (x + y, z, x + y + z))
     statement = (
         f"RMSE_H {rmse_h:.3f} m, RMSE_V {rmse_v:.3f} m, RMSE_3D {rmse_3d:.3f} m at "
-        f"{pluralize(len(found), 'checkpoint')}, including the survey error, computed as in the ASPRS Positional "
+        f"{pluralize(len(counted), 'checkpoint')}, including the survey error, computed as in the ASPRS Positional "
         "Accuracy Standards, Edition 2."
     )
     if not independent:
@@ -130,15 +134,15 @@ def checkpoint_metrics(found: Sequence[GcpError], sigma_m: float, *, independent
             " The same points determined the shift of the reference. Each point is compared using the shift of the "
             "others (leave-one-out). They are not independent checkpoints, so this is no statement of compliance."
         )
-    elif len(found) < ASPRS_MIN_CHECKPOINTS:
+    elif len(counted) < ASPRS_MIN_CHECKPOINTS:
         statement += (
             f" The standard requires at least {ASPRS_MIN_CHECKPOINTS} checkpoints; "
-            f"{ASPRS_MIN_CHECKPOINTS - len(found)} are missing, so this is no statement of compliance."
+            f"{ASPRS_MIN_CHECKPOINTS - len(counted)} are missing, so this is no statement of compliance."
         )
     else:
         statement += " No accuracy class or kind of ground cover is tested, so this is no statement of compliance."
     return {
-        "n": len(found),
+        "n": len(counted),
         "rmse_h_m": rmse_h,
         "rmse_v_m": rmse_v,
         "rmse_3d_m": rmse_3d,
@@ -152,6 +156,7 @@ def checkpoint_metrics(found: Sequence[GcpError], sigma_m: float, *, independent
                 "sigma_m": one.sigma_m.tolist(),
                 "survey_sigma_m": of_survey.tolist(),
                 "rays": one.rays,
+                "listed": one.listed and one.listed.to_json(),
             }
             for one, of_survey in zip(found, survey, strict=True)
         ],

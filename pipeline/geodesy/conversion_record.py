@@ -17,7 +17,7 @@ from pipeline.geodesy.enu import AUTO_DATUM
 from pipeline.geodesy.map_datum import frame_at
 from pipeline.geodesy.operations import grids_command
 from pipeline.geodesy.units import horizontal_part
-from pipeline.geodesy.vertical_datums import GeoidSetting
+from pipeline.geodesy.vertical_datums import GeoidSetting, describe_heights, find_foreign_area
 
 # The key of the conversion of a positions file in the metadata of its log.
 CONVERSION = "conversion"
@@ -113,6 +113,12 @@ def find_rough_conversion(transform: CrsTransform, control: Conversion | Json | 
 
 def map_warnings(transform: CrsTransform, again: str, control: Conversion | Json | None) -> Iterator[str]:
     """The warnings of the whole way to a map: from `control`, if there is one, and then to its CRS."""
+    for datum in dict.fromkeys((transform.crs_datum, transform.frame_datum)):
+        if area := find_foreign_area(datum, transform.frame):
+            yield (
+                f"the heights are said to be {describe_heights(datum)}, but this map lies outside the region of that "
+                f"datum ({area}). Check the settings of height datums, the CRS and ingest.geoid"
+            )
     yield from conversion_warnings(transform, again, control)
     if control is not None:
         control = Conversion.of(control)

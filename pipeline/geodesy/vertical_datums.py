@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from functools import cache, lru_cache
 from pathlib import Path
+from textwrap import shorten
 
 import numpy as np
 from pyproj import CRS
@@ -15,7 +16,7 @@ from pyproj.exceptions import ProjError
 
 from pipeline.engine.errors import InputError, MissingInformationError, UsageError
 from pipeline.geodesy.enu import AUTO_DATUM, EnuFrame
-from pipeline.geodesy.operations import Operation, find_geoid_operation, grid_operation, grids_command
+from pipeline.geodesy.operations import Operation, find_geoid_operation, grid_operation, grids_command, is_in_area
 from pipeline.geodesy.units import with_unit
 from pipeline.geometry.arrays import Floats
 
@@ -58,6 +59,9 @@ _VERTICAL_WKT = 'VERTCRS["{}",VDATUM["{}"],CS[vertical,1],AXIS["gravity-related 
 _EGM96 = Path(__file__).parent / "data" / "egm96_15.tif"
 # Of the operation EPSG:10084.
 _EGM96_ACCURACY_M = 1.0
+# A site at a border or a coast may use the datum beside it.
+_AREA_MARGIN_DEG = 0.5
+_LONGEST_AREA = 60  # letters; EPSG lists each state
 _GEOID_HINT = (
     "--set ingest.geoid=METRES (height of the geoid above the ellipsoid at the site), or "
     "--set ingest.geoid=FILE (a geoid grid, .gtx or .tif)"
@@ -89,6 +93,14 @@ def is_orthometric(datum: str) -> bool:
 def describe_heights(datum: str) -> str:
     """The heights of a datum in a few words, such as "height as logged"."""
     return str(vertical_crs(datum).name)
+
+
+def find_foreign_area(datum: str, site: EnuFrame) -> str | None:
+    """The region in which a datum is used, if a site lies outside it."""
+    area = vertical_crs(datum).area_of_use
+    if area is None or is_in_area(area, site, _AREA_MARGIN_DEG):
+        return None
+    return shorten(area.name.rstrip("."), _LONGEST_AREA, placeholder=" ...")
 
 
 def vertical_crs(datum: str) -> CRS:

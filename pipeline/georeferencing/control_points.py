@@ -14,7 +14,7 @@ from pyproj.crs import CompoundCRS
 from pyproj.exceptions import CRSError
 
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError, UsageError
-from pipeline.engine.facts import IngestFacts, Json, PlacedBy, RecordedDatum, SiteGrid
+from pipeline.engine.facts import IngestFacts, Json, ListedPoint, PlacedBy, RecordedDatum, SiteGrid
 from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
 from pipeline.geodesy._local_grids import make_transformer
@@ -22,7 +22,7 @@ from pipeline.geodesy.crs import CrsTransform, crs_height_datum
 from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame, IdentityTransform, is_engineering
 from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_datum
 from pipeline.geodesy.site_grid import is_site_grid, place_site_grid
-from pipeline.geodesy.units import compound_crs, horizontal_part, metres_per_unit
+from pipeline.geodesy.units import compound_crs, horizontal_part, metres_per_unit, unit_symbols
 from pipeline.geodesy.vertical_datums import (
     CONTROL,
     DATUMS,
@@ -54,6 +54,7 @@ class GroundControlPoint:
     frames: tuple[str, ...]  # m different frame_ids
     pixels: Floats  # (m, 2) its position in them; pixel (0, 0) is the centre of the top-left pixel
     sigma_vertical_m: float | None = None  # of the height, if it differs
+    listed: ListedPoint | None = None
 
     @property
     def sigmas_m(self) -> Floats:
@@ -222,6 +223,11 @@ def match_observations(
             tuple(frame for frame, _ in of),
             np.array([(sighting.u_px, sighting.v_px) for _, sighting in of]),
             point.sigma_vertical_m or sigma_m,
+            ListedPoint(
+                xyz=[*map(float, point.xyz)],
+                units=unit_symbols(listed.crs),
+                has_sigmas=bool(point.sigma_horizontal_m and point.sigma_vertical_m),
+            ),
         )
         for point, place, of in zip(listed.points, places, seen, strict=True)
         if of

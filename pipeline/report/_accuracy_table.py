@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from pipeline.engine._checkpoints import find_far_checkpoints, label_far_checkpoints
 from pipeline.engine._references import Quantity, find_reference_kind
 from pipeline.engine._rounding import format_estimate, format_metres, format_share
 from pipeline.engine.assessment import Assessment, Evidence, has_place
@@ -18,6 +19,7 @@ from pipeline.engine.remarks import find_loose_piece
 MUCH = 3.0
 _NOTABLE_GROWTH = 1.05  # of the sigmas; less would not show in two digits
 _NOTABLE_OUTLIERS = 0.1  # fewer would hardly change a robust sigma
+_MOST_NAMES = 4
 _HEAD = ("Error (one sigma)", "predicted", "measured")
 # By the figures of an `Assessment`. From the second row to the fifth, each includes the next.
 ROWS = {
@@ -94,13 +96,21 @@ def list_notes(facts: RunFacts, found: Assessment) -> Iterator[AccuracyNote]:
         yield AccuracyNote("Doming", doming)
     if loose := find_loose_piece(facts):
         yield AccuracyNote("Caution", loose)
-    if left := facts.refine.checkpoints_left_out:
-        yield AccuracyNote("Checks", f"Not counted, because far off or marked in too few photos: {list_first(left)}.")
+    yield from _describe_checkpoints(facts)
     yield from _describe_reference(facts)
     if found.relative_depth and "depth" not in found.measured:
         yield AccuracyNote("Depth", "Relative: without the error that all depths share.")
     yield from _describe_sigma_tests(facts)
     yield from _describe_prediction(facts, found)
+
+
+def _describe_checkpoints(facts: RunFacts) -> Iterator[AccuracyNote]:
+    if far := find_far_checkpoints(facts):
+        names = list_first(label_far_checkpoints(far.items()), _MOST_NAMES)
+        yield AccuracyNote("Far off", f"These checkpoints count, though their survey or the map is wrong: {names}.")
+    if left := facts.refine.checkpoints_left_out:
+        why = "far off or marked in too few photos" if facts.refine.checkpoints_far_off else "marked in too few photos"
+        yield AccuracyNote("Left out", f"Checkpoints that are {why}: {list_first(left)}.")
 
 
 def _describe_prediction(facts: RunFacts, found: Assessment) -> Iterator[AccuracyNote]:
@@ -177,15 +187,15 @@ def _describe_reference(facts: RunFacts) -> Iterator[AccuracyNote]:
         text = f"The figures leave out {_percent(share)} of the heights there: walls, changes or wrong points."
         yield AccuracyNote("Outliers", text, is_detail=share < _NOTABLE_OUTLIERS)
     if score.registration and score.registration.is_steep:
-        yield AccuracyNote("Checks", "The ground is too steep to compare heights, so tilt and shape are not measured.")
+        yield AccuracyNote("Slope", "The ground is too steep to compare heights, so tilt and shape are not measured.")
     elif score.registration and score.registration.is_by_crowns:
-        yield AccuracyNote("Checks", "Only crowns could be compared. They show neither tilt nor shape.")
+        yield AccuracyNote("Crowns", "Only crowns could be compared. They show neither tilt nor shape.")
     elif score.heights and can_judge_shape(facts):
         where = " on ground and roofs" if score.registration and score.registration.noise_m else ""
         where = " on open ground" if score.is_terrain else where
         wrong = _percent(score.heights.wrong_share)
         text = f"{wrong} of the heights{where} are off by more than 1 m within the map."
-        yield AccuracyNote("Outliers", text, is_detail=True)
+        yield AccuracyNote("Over 1 m", text, is_detail=True)
 
 
 def _describe_sigma_tests(facts: RunFacts) -> Iterator[AccuracyNote]:
@@ -202,7 +212,7 @@ def _describe_sigma_tests(facts: RunFacts) -> Iterator[AccuracyNote]:
                 f"{name}, where measured: sigma {write(check.predicted)}, and {write(check.of_reference)} of the "
                 f"reference. {_percent(check.within_2_sigma)} of the errors are within two sigmas."
             )
-            yield AccuracyNote("Test", text, is_detail=True)
+            yield AccuracyNote(f"Test of {name.split()[-1].lower()}", text, is_detail=True)
 
 
 def _percent(share: float) -> str:

@@ -47,7 +47,7 @@ def describe_accuracy_in_lines(
     reasons = len(judgement.reasons)
     first = _list_acceptance(acceptance, is_brief=is_brief) if acceptance else []
     while True:
-        below = [f"  {one.label:<10}{one.text}" for one in notes]
+        below = [f"  {one.label:<8}  {one.text}" for one in notes]
         lines = wrap_lines([*first, *_list_verdict(judgement, reasons), *align_columns(table), *below, *footer])
         if not is_brief or len(lines) <= _MOST_LINES or not (reasons or notes):
             return lines

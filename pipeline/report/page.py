@@ -13,8 +13,9 @@ from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from jinja2.utils import htmlsafe_json_dumps
 from markupsafe import Markup
 
+from pipeline.engine._checkpoints import is_vegetated
 from pipeline.engine._rounding import format_estimate
-from pipeline.engine.facts import RunFacts, require
+from pipeline.engine.facts import ListedPoint, RunFacts, require
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.verdict import Judgement, is_unusable
 from pipeline.flight import cameras_from_table
@@ -24,6 +25,7 @@ from pipeline.rasters.ground_view import measure_ground_share
 from pipeline.report import error_figures, map_figures, photo_figures, summary
 from pipeline.report._asprs import SCOPE, state_accuracy
 from pipeline.report._camera_shifts import CameraShifts
+from pipeline.report._delivered_heights import measure_surface_errors
 from pipeline.report._folders import hide_folder, hide_input_folders
 from pipeline.report.figures import (
     MISSING,
@@ -39,7 +41,7 @@ from pipeline.report.figures import (
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer, find_surface
 from pipeline.report.quality_checks import MapGaps
-from pipeline.report.run_data import RunData, checkpoint_places, delivered_checkpoints, list_unmapped
+from pipeline.report.run_data import RunData, delivered_checkpoints, label_checkpoints, list_unmapped
 from pipeline.report.summary import Overview, build_overview, find_interval, untrained_methods
 from pipeline.report.web_pages import join_scripts
 from pipeline.report.web_preview import build_preview
@@ -163,32 +165,50 @@ def list_checkpoint_tables(run: RunData, checkpoints: Mapping[str, Any] | None) 
     """The statements of accuracy that the checkpoints allow, and their coordinates and errors."""
     if not checkpoints or (errors := checkpoint_table(checkpoints)) is None:
         return []
-    errors = _add_surveyed_places(errors, run)
+    surface_errors_m = measure_surface_errors(run)
+    errors = _add_surface_errors(errors, surface_errors_m)
+    errors = _add_surveyed_places(errors, checkpoints["points"])
+    errors = _mark_far_checkpoints(errors, run)
     # The statements are on the whole flight, and may name points beyond an area.
-    is_stated = run.area is None and not is_unusable(run.judgement)
-    if not (is_stated and (rows := state_accuracy(run.recorded, run.accept))):
+    if run.area is not None or is_unusable(run.judgement):
+        return [errors]
+    stage = "score" if run.recorded.score.checkpoints else "refine"
+    is_given = not run.is_default(stage, "control_sigma_m")
+    if not (rows := state_accuracy(run.recorded, run.accept, surface_errors_m, is_sigma_given=is_given)):
         return [errors]
     statements = ReportTable("Accuracy statement (ASPRS)", (), tuple(rows), SCOPE, texts=frozenset({1}))
-    rmse = f"RMSE_H {checkpoints['rmse_h_m']:.3f} m, RMSE_V {checkpoints['rmse_v_m']:.3f} m"
-    return [statements, replace(errors, note=f"The map minus the survey. With the survey's error, {rmse}.")]
+    note = "The map minus the survey, at the marks in the photos."
+    if surface_errors_m:
+        note += " The error of the DSM is that of the delivered surface."
+    return [statements, replace(errors, note=note)]
 
 
-def _add_surveyed_places(table: ReportTable, run: RunData) -> ReportTable:
-    places = checkpoint_places(run)
-    if run.points is None or not places:
+def _add_surface_errors(table: ReportTable, errors_m: Mapping[str, float]) -> ReportTable:
+    """As a column after the three errors. The last row is the mean."""
+    if not errors_m:
         return table
-    level, up = unit_symbols(run.points.crs)
-    digits = 8 if run.points.crs.is_geographic else 3
+    column = [errors_m.get(row[0]) for row in table.rows[:-1]]
+    counted = [error_m for name, error_m in errors_m.items() if not is_vegetated(name)]
+    column.append(float(np.mean(counted)) if counted else None)
+    rows = ((*row[:4], format_signed(error_m), *row[4:]) for row, error_m in zip(table.rows, column, strict=True))
+    return replace(table, head=(*table.head[:4], "Error DSM (m)", *table.head[4:]), rows=tuple(rows))
 
-    def format_place(name: str) -> tuple[str, ...]:
-        if name not in places:
-            return "", "", ""
-        x, y, z = places[name]
-        return f"{x:.{digits}f}", f"{y:.{digits}f}", f"{z:.3f}"
 
+def _add_surveyed_places(table: ReportTable, points: Sequence[Mapping[str, Any]]) -> ReportTable:
+    """As the list has them. Earlier versions did not record that."""
+    listed = [ListedPoint.of(point["listed"]) for point in points if point.get("listed")]
+    if len(listed) < len(points):
+        return replace(table, wide=frozenset({0}))
+    level, up = listed[0].units
     head = (table.head[0], f"Surveyed x ({level})", f"Surveyed y ({level})", f"Surveyed z ({up})", *table.head[1:])
-    rows = tuple((name, *format_place(name), *errors) for name, *errors in table.rows)
-    return replace(table, head=head, rows=rows, wide=frozenset({1, 2, 3}))
+    places = [[np.format_float_positional(value, min_digits=3) for value in point.xyz] for point in listed]
+    rows = ((name, *place, *errors) for (name, *errors), place in zip(table.rows, [*places, [""] * 3], strict=True))
+    return replace(table, head=head, rows=tuple(rows), wide=frozenset({1, 2, 3}))
+
+
+def _mark_far_checkpoints(table: ReportTable, run: RunData) -> ReportTable:
+    labels = label_checkpoints(run)
+    return replace(table, rows=tuple((labels.get(name, name), *cells) for name, *cells in table.rows))
 
 
 def control_table(control: Mapping[str, Any] | None) -> ReportTable | None:

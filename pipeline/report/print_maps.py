@@ -21,7 +21,7 @@ from pipeline.rasters.grid import Grid, round_up
 from pipeline.report._camera_shifts import CameraShifts
 from pipeline.report.map_figures import MOST_CLOUD_POINTS, subsample_points
 from pipeline.report.map_layers import MapLayer, SurfaceLayer
-from pipeline.report.run_data import RunData, checkpoint_places, control_point_places
+from pipeline.report.run_data import RunData, checkpoint_places, control_point_places, label_checkpoints
 
 # Least length of the scale bar and least distance between ticks, as shares of the longer side.
 _BAR_SHARE, _TICK_SHARE = 0.12, 0.18
@@ -101,8 +101,10 @@ def write_print_map(run: RunData, layer: MapLayer, outlines: Sequence[Area], fil
         {name: at for name, at in places.items() if grid.cell_numbers(at[None])[1].all()}
         for places in (control_point_places(run), checkpoint_places(run))
     )
-    surveyed = control | checks
-    names = [(name, shares(at)) for name, at in surveyed.items()] if len(surveyed) <= _MOST_NAMES else []
+    surveyed, far = control | checks, label_checkpoints(run)
+    # Other names would hide those of the far-off checkpoints.
+    named = [name for name in surveyed if name in far] or list(surveyed if len(surveyed) <= _MOST_NAMES else ())
+    names = [(far.get(name, name), shares(surveyed[name])) for name in named]
     if len(outlines) <= _MOST_NAMES:
         # A name stands above its outline, since it would hide a small one.
         tops = [np.array([one.polygon.point_on_surface().x, one.polygon.bounds[3]]) for one in outlines]

@@ -16,6 +16,7 @@ import pyarrow as pa
 import shapely
 
 from pipeline.engine._accept_limits import AcceptConfig, add_acceptance
+from pipeline.engine._checkpoints import find_far_checkpoints, label_far_checkpoints
 from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.facts import PlacedBy, RunFacts, UnmappedPhoto
 from pipeline.engine.run_folder import DENSE_POINTS, RunFolder
@@ -166,6 +167,10 @@ class RunData:
     def setting(self, stage: str, key: str) -> Any:
         """The value of a setting in the last run of a stage; None if there is none."""
         return self.records.get(stage, {}).get("config", {}).get(key, {}).get("value")
+
+    def is_default(self, stage: str, key: str) -> bool:
+        """Whether the user has left a setting as it is."""
+        return bool(self.records.get(stage, {}).get("config", {}).get(key, {}).get("from", "default") == "default")
 
     def _table(self, name: str) -> pa.Table:
         return read_table(self.paths[name], name)
@@ -326,6 +331,12 @@ def control_point_places(run: RunData) -> dict[str, Floats]:
 def checkpoint_places(run: RunData) -> dict[str, Floats]:
     """The same for the checkpoints, as surveyed."""
     return _place_on_maps(run, run.recorded.refine.checkpoint_places_m | run.recorded.score.checkpoint_places_m)
+
+
+def label_checkpoints(run: RunData) -> dict[str, str]:
+    """What tables and maps show instead of the name of each far-off checkpoint."""
+    far = find_far_checkpoints(run.recorded)
+    return dict(zip(far, label_far_checkpoints(far.items()), strict=True))
 
 
 def _place_on_maps(run: RunData, in_enu: Mapping[str, Sequence[float]]) -> dict[str, Floats]:

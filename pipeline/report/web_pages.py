@@ -19,7 +19,7 @@ from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import horizontal_part, is_foot, metres_per_unit, unit_symbols
 from pipeline.measuring.scale_errors import ScaleErrors
 from pipeline.points.geoparquet import PointDataset
-from pipeline.report.run_data import RunData, checkpoint_places, control_point_places
+from pipeline.report.run_data import RunData, checkpoint_places, control_point_places, label_checkpoints
 from pipeline.report.web_layers import Entry
 
 FILES = "files"
@@ -115,8 +115,9 @@ def describe_errors(points: PointDataset, scale: ScaleErrors, tables: Iterable[p
 
 def list_surveyed(run: RunData, area: shapely.Geometry | None = None) -> list[Entry]:
     """The marks of control points and checkpoints."""
+    far = label_checkpoints(run)
     return [
-        {"kind": kind, "name": name, "at": at[:2].tolist()}
+        {"kind": kind, "name": far.get(name, name), "at": at[:2].tolist()}
         for kind, places in (("control point", control_point_places(run)), ("checkpoint", checkpoint_places(run)))
         for name, at in places.items()
         if area is None or shapely.contains_xy(area, *at[:2])

@@ -175,5 +175,4 @@ def _compare_checkpoints(
         checkpoints=CheckpointErrors.of(metrics) if metrics else None,
         checkpoint_places_m={point.name: point.surveyed_m.round(6).tolist() for point in points},
         checkpoints_left_out=left_out,
-        checkpoints_far_off=sorted(point.name for point in points if point.name in left_out and len(point.frames) > 1),
     )

@@ -36,3 +36,14 @@ def translate_settings(given: Sections) -> tuple[Sections, list[str]]:
         match["weights"] = [file for file in weights if file not in unused]
         notes.append(f"match.weights: {', '.join(unused)} is no longer needed")
     return sections, notes
+
+
+def mend_stored_limits(stored: Sections) -> Sections:
+    """A stored `[accept]` with the meaning that it had. Earlier versions took what is an error today."""
+    if "accept" not in stored:
+        return stored
+    limits = {key: value for key, value in stored["accept"].items() if key.endswith("_m") or key == "coverage"}
+    accept = {**stored["accept"], **{key: float(value) for key, value in limits.items() if isinstance(value, bool)}}
+    if not any(value for key, value in limits.items() if key != "coverage"):
+        accept.pop("measured", None)
+    return {**stored, "accept": accept}

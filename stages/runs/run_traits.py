@@ -40,6 +40,10 @@ class RunTraits:
         """The workflow has `[accept]`."""
         return self._folder is None or "accept" in self._folder.workflow
 
+    def has_far_checkpoints(self) -> bool:
+        """`refine` has left out checkpoints that have enough marks."""
+        return bool(self.records.get("refine", {}).get("facts", {}).get("checkpoints_far_off"))
+
     def has_parts(self) -> bool:
         """No pair joins some photos to the others."""
         return len(self.records.get("depth", {}).get("facts", {}).get("parts") or ()) > 1

@@ -28,7 +28,7 @@ from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import StageState, read_setting_parts, stage_state
 from stages.runs._dropped_settings import describe_dropped_settings
 from stages.runs.archived_runs import check_pairs_can_be_matched, check_photos, check_sources, describe_earlier_points
-from stages.runs.earlier_settings import translate_settings
+from stages.runs.earlier_settings import mend_stored_limits, translate_settings
 from stages.runs.plan import RunPlan, fit_stage, lock_run
 from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES, list_needs, with_product_sections
 from stages.runs.settings import IngestConfig
@@ -51,7 +51,7 @@ def stored_sections(folder: RunFolder) -> Sections:
         )
     if folder.manifest["schema"] == 1 and (file := folder.root / _FORMAT_1_WORKFLOW).is_file():
         return load_workflow(file, CONFIG_MODELS)
-    return folder.workflow
+    return mend_stored_limits(folder.workflow)
 
 
 def resolve_settings(layers: Iterable[tuple[str, Sections]]) -> Configuration:

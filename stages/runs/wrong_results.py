@@ -36,6 +36,7 @@ RELEASES = {
     "0.5.0": Release("0.5.0", {"ingest": 28, "refine": 32, "fuse": 27, "score": 22}),
     "0.6.0": Release("0.6.0", {"ingest": 30, "refine": 34, "fuse": 29, "score": 23}),
     "0.7.0": Release("0.7.0", {"ingest": 31, "refine": 36, "fuse": 32, "score": 24}),
+    "unreleased": Release("0.7.0 with later changes", {"ingest": 31, "refine": 37, "fuse": 32, "score": 25}),
 }
 
 
@@ -89,6 +90,17 @@ WRONG_HEIGHTS = WrongResult(
 """Every command warns of this one."""
 
 WRONG_RESULTS = (
+    WrongResult(
+        "with checkpoints that are far off",
+        "**These did not count,** so that a map could pass `[accept]` and get an ASPRS class",
+        "unreleased", "refine", RunTraits.has_far_checkpoints, is_sure=True,
+    ),
+    WrongResult(
+        "scores against a terrain model",
+        "**Roofs and crowns were fitted to the ground.** The zero of the heights could be tens of metres off, and the "
+        "map got the blame",
+        "unreleased", "score", RunTraits.is_scored_by_survey,
+    ),
     WrongResult(
         "that passed limits of `[accept]`",
         "**A measurement of a corner, or a rough one, could pass a map with three times the allowed error.** A lost "

@@ -8,6 +8,7 @@ from pipeline.engine.errors import UsageError
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.findings import Doubt
 from pipeline.engine.verdict import Gaps, Judgement, Verdict, VerdictReason
+from stages.runs.earlier_settings import mend_stored_limits
 
 ACCURACY = {"horizontal_m": 0.25, "shared_m": 0.4, "within_m": 0.3, "local_m": 0.1, "worst_share": 0.0}
 GOOD = Judgement(gaps=Gaps(9, 0, with_points=0.99))
@@ -46,7 +47,7 @@ def test_verdict():
 def test_only_a_measured_figure_passes_if_that_is_asked_for():
     missed = check(within_m=1.0, measured=True)
     assert not missed.is_accepted
-    assert "0.3 m, but only predicted (accept.within_m = 1.0" in missed.reason
+    assert "it is only predicted (accept.within_m = 1.0, accept.measured = true)" in missed.reason
 
 
 def test_an_unknown_figure_fails():
@@ -66,11 +67,35 @@ def test_a_limit_may_be_typed_with_its_unit(typed):
 
 
 @pytest.mark.parametrize("key", ["within_m", "coverage", "verdict", "measured"])
-@pytest.mark.parametrize("typed", ["", " ", "m", "0.1 ft", "-1", "nan", "1,2,3"])
+@pytest.mark.parametrize("typed", ["", " ", "m", "0.1 px", "-1", "nan", "1,2,3"])
 def test_an_empty_or_unclear_limit_is_an_error(key, typed):
     with pytest.raises(UsageError) as raised:
         resolve_limits(**{key: typed})
     assert f"accept.{key}" in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("typed", "limit_m"),
+    [("0.5 ft", 0.1524), ("2 Feet", 0.6096), ("0,5'", 0.1524), ("3.937 US ft", 1.2), ("4 in", 0.1016)],
+)
+def test_a_limit_may_be_in_feet(typed, limit_m):
+    assert resolve_limits(vertical_m=typed).vertical_m == pytest.approx(limit_m, rel=1e-9)
+
+
+@pytest.mark.parametrize(
+    "limits", [{"vertical_m": True}, {"coverage": True}, {"measured": True}, {"measured": True, "coverage": 0.5}]
+)
+def test_a_limit_that_would_test_nothing_is_an_error_but_a_stored_one_opens(limits):
+    with pytest.raises(UsageError, match=f"accept.{next(iter(limits))}"):
+        resolve_limits(**limits)
+    stored = resolve_limits(**mend_stored_limits({"accept": limits})["accept"])
+    assert (stored.vertical_m, stored.coverage) == (limits.get("vertical_m"), limits.get("coverage"))
+
+
+def test_far_checkpoints_that_an_earlier_version_has_not_measured_fail():
+    refused = check(facts={"refine": {"checkpoints_far_off": ["CHK-7"]}}, vertical_m=9.0)
+    assert not refused.is_accepted
+    assert "CHK-7" in refused.reason
 
 
 def resolve_limits(**limits):

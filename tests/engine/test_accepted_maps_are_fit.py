@@ -1,24 +1,25 @@
 """Maps with drawn errors against limits: the unfit ones fail in every layout of the evidence, and fit ones can pass."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 
 from pipeline.engine._accept_limits import AcceptConfig, check_acceptance
 from pipeline.engine.facts import RunFacts
-from pipeline.engine.verdict import Judgement
-from tests.support.scenes.checked_maps import SITE_M, checked_facts, draw_error_field, spread_places
+from pipeline.engine.verdict import Judgement, judge_run
+from tests.support.scenes.checked_maps import (
+    LAYOUTS,
+    SITE_M,
+    checked_facts,
+    draw_error_field,
+    enlarge_errors,
+    spread_places,
+)
 from tests.support.scenes.noisy_maps import NoisyMap
 
 # The hardest limit to refuse lies just below the true error.
 JUST_BELOW = 0.999
-LAYOUTS = {
-    "all over": spread_places,
-    "at random": lambda count, rng: rng.uniform(0.0, SITE_M, (count, 2)),
-    "in a corner": lambda count, rng: 0.3 * spread_places(count, rng),
-    "in one half": lambda count, rng: (0.5, 1.0) * spread_places(count, rng),
-    "in the middle": lambda count, rng: 0.6 * spread_places(count, rng) + 0.2 * SITE_M,
-    "along a road": lambda count, rng: np.outer(rng.uniform(0.0, 1.0, count), SITE_M) + rng.normal(0, 3, (count, 2)),
-}
 
 
 def check(facts, name, limit_m, *, measured=True):
@@ -55,6 +56,77 @@ def test_twenty_spread_checkpoints_let_fit_maps_pass():
     assert share_passing_checkpoints("all over", [20] * 150, 2.0).min() >= 0.9
 
 
+@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize(("name", "axes"), [("horizontal", (1, 1, 0)), ("vertical", (0, 0, 1))])
+def test_a_map_at_six_tenths_of_the_limit_passes_with_ten_checkpoints(layout, name, axes):
+    rng = np.random.default_rng(144)
+    passed = []
+    for _ in range(100):
+        errors_at = draw_error_field(rng)
+        # The worst part counts: the ground of the layout may be worse than the whole site.
+        grounds = rng.uniform(0.0, SITE_M, (2000, 2)), np.vstack([LAYOUTS[layout](10, rng) for _ in range(5)])
+        true_m = max(measure_true_errors(errors_at(ground))[name] for ground in grounds)
+        places = LAYOUTS[layout](10, rng)
+        facts = checked_facts(places, errors_at(places) * axes, predicted_m=true_m)
+        passed.append(check(facts, name, true_m / 0.6, measured=False).is_accepted)
+    assert np.mean(passed) >= 0.95
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_a_larger_error_at_checkpoints_never_turns_a_refusal_into_a_pass(layout):
+    rng = np.random.default_rng(144)
+    outcomes = set()
+    for _ in range(100):
+        places = LAYOUTS[layout](rng.integers(1, 35), rng)
+        errors_m, predicted_m = draw_error_field(rng)(places), 10.0 ** rng.uniform(-2.0, 0.0)
+        limits = AcceptConfig(horizontal_m=0.5, vertical_m=0.5, measured=bool(rng.random() < 0.3))
+        maps = [
+            checked_facts(places, some_m, predicted_m=predicted_m, sigma_m=predicted_m)
+            for some_m in (errors_m, enlarge_errors(errors_m, rng))
+        ]
+        outcomes.add(tuple(check_acceptance(limits, facts, judge_run(facts)).is_accepted for facts in maps))
+    assert outcomes == {(True, True), (True, False), (False, False)}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("covered", [1.0, 0.6, 0.3])
+@pytest.mark.parametrize("error", ["gap_m", "dome_m", "noise"])
+def test_a_larger_error_against_tiles_never_turns_a_refusal_into_a_pass(tmp_path, covered, error):
+    drawn = NoisyMap(covered=covered, gap_m=0.05, dome_m=0.05)
+    passed = []
+    for factor in (1.0, 3.0, 10.0, 60.0):
+        facts = replace(drawn, **{error: factor * getattr(drawn, error)}).score(tmp_path / str(factor), "tiles")
+        limits = [AcceptConfig(**{key: limit_m}) for key in ("vertical_m", "within_m") for limit_m in (0.1, 0.4, 2.0)]
+        passed.append([check_acceptance(one, facts, judge_run(facts)).is_accepted for one in limits])
+    assert np.any(passed[0])
+    assert np.diff(np.array(passed, int), axis=0).max() <= 0
+
+
+@pytest.mark.parametrize(("predicted_m", "figure_m"), [(0.05, 0.08), (0.1, 0.1), (0.3, 0.08 * 1.755)])
+def test_the_example_of_the_manual(predicted_m, figure_m):
+    facts = checked_facts(spread_places(10, np.random.default_rng(0)), np.full((10, 3), 0.08), predicted_m=predicted_m)
+    assert check(facts, "vertical", 1.01 * figure_m, measured=False).is_accepted
+    assert not check(facts, "vertical", 0.99 * figure_m, measured=False).is_accepted
+
+
+def test_a_far_checkpoint_counts_until_it_is_removed_as_the_remedy_says():
+    places, errors_m = spread_places(11, np.random.default_rng(0)), np.full((11, 3), 0.02)
+    errors_m[10] = 0.0, 3.0, 4.0
+    refused = check(checked_facts(places, errors_m, sigma_m=0.05), "vertical", 0.15)
+    assert "is 1.21 m, measured at 11 checkpoints, with CHK-10 (5.0 m off)" in refused.reason
+    assert "their survey or the map" in refused.remedy
+    assert check(checked_facts(places[:10], errors_m[:10], sigma_m=0.05), "vertical", 0.15).is_accepted
+
+
+def test_vegetated_points_count_neither_in_the_error_nor_in_the_layout():
+    rng = np.random.default_rng(0)
+    names = [*(f"CHK-{number}" for number in range(20)), *(f"CHK-VVA-{number}" for number in range(8))]
+    errors_m = np.vstack([np.full((20, 3), 0.02), np.full((8, 3), 0.6)])
+    for extent, is_accepted in ((1.0, True), (0.3, False)):
+        places = np.vstack([extent * spread_places(20, rng), spread_places(8, rng)])
+        assert check(checked_facts(places, errors_m, names=names), "vertical", 0.1).is_accepted == is_accepted
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("covered", [1.0, 0.6, 0.3])
 def test_tiles_let_few_unfit_maps_pass_and_whole_ones_the_fit(tmp_path, covered):
@@ -84,7 +156,7 @@ def test_the_prediction_speaks_for_what_a_corner_leaves_out():
     places = 0.3 * spread_places(20, np.random.default_rng(0))
     facts = checked_facts(places, np.full((20, 3), 0.01), predicted_m=0.4)
     refused = check(facts, "horizontal", 0.1, measured=False)
-    assert "is 0.4 m, predicted, since it was measured at 20 checkpoints, spanning only" in refused.reason
+    assert "is 0.4 m, predicted, and 0.0141 m was measured at 20 checkpoints, spanning only" in refused.reason
     assert "checkpoints all round the site" in refused.remedy
     assert check(facts, "horizontal", 0.41, measured=False).is_accepted
 

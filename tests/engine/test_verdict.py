@@ -198,7 +198,7 @@ _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
         ),
         ({"refine": _checkpoints(-4.0, -3.0, 0.0, 3.0, 4.0)}, "unusable", ["checkpoints are off"]),
         ({"refine": _TIED | _checkpoints(0.2, 0.2, 0.2, sigma_m=0.05)}, "check", ["checkpoints are off"]),
-        ({"refine": _checkpoints(*[0.0] * 9) | {"checkpoints_far_off": ["X"]}}, "good", []),
+        ({"refine": _checkpoints(*[0.0] * 9) | {"checkpoints_far_off": ["X"]}}, "check", ["checkpoints are off"]),
         ({"refine": _checkpoints(0.0, 0.0) | {"checkpoints_far_off": ["X"]}}, "check", ["checkpoints are off"]),
     ],
 )  # fmt: skip

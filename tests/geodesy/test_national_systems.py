@@ -146,6 +146,12 @@ def test_unclear_datums_are_refused(wrong: dict[str, object]) -> None:
         IngestConfig(photos="a", **wrong)
 
 
+@pytest.mark.parametrize(("place", "is_foreign"), [(VIRGINIA, False), (SYDNEY, True), ((51.3, 12.4), True)])
+def test_a_vertical_datum_of_another_region_is_named(place, is_foreign) -> None:
+    transform = output_transform("auto", EnuFrame(*place, 0.0), "navd88", -33.0)
+    assert any("NAVD88" in text and "outside" in text for text in map_warnings(transform, "again", None)) == is_foreign
+
+
 @without_grids
 def test_missing_grids_are_named() -> None:
     rough = to(27700, TP01)

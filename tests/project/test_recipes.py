@@ -17,6 +17,13 @@ def test_a_recipe(recipe):
     assert f"| `{recipe.name}` |" in (PROJECT / "docs/make.md").read_text("utf-8")
 
 
+@pytest.mark.parametrize("recipe", RECIPES, ids=lambda path: path.stem)
+def test_a_recipe_assumes_no_country(recipe):
+    sections = resolve_workflow(recipe).overrides
+    keys = {key for section in sections.values() for key in section}
+    assert not keys & {"geoid", "height_datum", "control_height_datum", "crs"}
+
+
 def test_the_public_flights_find_their_files():
     for workflow in (PROJECT / "workflows/public").glob("*.toml"):
         ingest = resolve_workflow(workflow).overrides["ingest"]

@@ -94,7 +94,7 @@ def metrics() -> dict[str, Any]:
     points = [{"name": "C1", "error_m": [0.01, -0.02, 0.03], "sigma_m": [0.1, 0.1, 0.2], "rays": 5}]
     checkpoints = {
         "n": 40, "rmse_h_m": 0.02, "rmse_v_m": 0.03, "rmse_3d_m": 0.036, "mean_m": [0.01, -0.02, 0.03],
-        "statement": "Tested to 0.03 m.", "points": points,
+        "statement": "Tested to 0.03 m.", "points": 40 * points,
     }  # fmt: skip
     return {
         "methods": methods,

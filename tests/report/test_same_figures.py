@@ -9,8 +9,11 @@ import numpy as np
 import pandas as pd
 import pypdfium2
 import pytest
+import rasterio
 
+from tests.support.browser import chromium, opened
 from tests.support.flights import copied, epitransfer
+from tests.support.web_page import WebPage
 
 LABELS = {
     "horizontal": "Absolute horizontal",
@@ -52,6 +55,15 @@ def check_cell(cell, figure):
         assert value < float(number)
     else:
         assert float(number) == pytest.approx(value, abs=0.501 * 0.1 ** len(number.partition(".")[2]))
+
+
+def check_first_screen(page):
+    with opened(chromium()) as tab:
+        WebPage(tab, page.as_uri())
+        table, panel = (
+            f"document.getElementById('{key}').getBoundingClientRect().bottom" for key in ("accuracy-table", "overview")
+        )
+        assert tab.value(f"{table} < Math.min({panel}, innerHeight)")
 
 
 @pytest.mark.slow
@@ -96,3 +108,36 @@ def test_all_outputs_of_a_run_agree(small_flight, small_run, tmp_path, name):
         }
     assert (status["acceptance"] or "") in pdf
     assert str(small_flight) not in source + pdf
+
+    for rows in re.findall(r"(?s)<dl>.*?</dl>", source):
+        names = re.findall(r"<dt>(.*?)</dt>", rows)
+        assert len(set(names)) == len(names), names
+    if chromium():
+        check_first_screen(run / "report/index.html")
+
+
+@pytest.mark.slow
+def test_a_far_checkpoint_is_shown_as_typed_and_tested_in_the_delivered_heights(small_flight, small_run, tmp_path):
+    crs, *lines = (small_flight / "gcp_list.txt").read_text("utf-8").splitlines()
+    rows = [line.split() for line in lines]
+    typed = {f"CHK-{row[6].removeprefix('CHK-')}": row[:3] for row in rows}
+    far = next(iter(typed))
+    typed[far] = [*typed[far][:2], f"{float(typed[far][2]) + 12.00001:.5f}"]
+    marks = [(f"CHK-{row[6].removeprefix('CHK-')}", row[3:6]) for row in rows]
+    listed = [crs, *(" ".join([*typed[name], *mark, name]) for name, mark in marks)]
+    (tmp_path / "list.txt").write_text("\n".join(listed), "utf-8")
+    run = copied(small_run, tmp_path / "run")
+    settings = f"--set=score.control_points={tmp_path / 'list.txt'}", "--set=accept.vertical_m=5 ft"
+    assert epitransfer("run", "--out", run, "--jobs", 1, *settings).returncode == 8
+    succeed("export", run, "--product", "surface", "--to", tmp_path / "dsm.tif", "--jobs", 1)
+
+    page = (run / "report/index.html").read_text("utf-8")
+    lines = page.partition("Error DSM")[2].partition("Mean")[0].splitlines()
+    table = [re.findall(r"<t[dh][^>]*>(.*?)<", line) for line in lines if "CHK-" in line]
+    assert re.fullmatch(rf"{far} \(1[23] m off\)", table[0][0])
+    assert table[0][3] == typed[far][2]
+    x, y, z = np.array(list(typed.values()), float).T
+    with rasterio.open(tmp_path / "dsm.tif") as file:
+        heights = np.ravel(list(file.sample(zip(x, y, strict=True), indexes=1)))
+    assert np.median(np.abs([float(row[7]) for row in table] - (heights - z))) < 0.03
+    assert "to meet" not in page

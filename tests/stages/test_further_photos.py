@@ -52,11 +52,11 @@ def test_without_its_photos_a_run_says_what_it_lacks_and_the_hint_mends_it(small
 
 @pytest.mark.slow
 def test_the_papers_protocol_gives_its_table_and_figures(small_flight, tmp_path):
-    from docs.paper import write_results  # noqa: PLC0415 - only the slow tests have Matplotlib
+    from docs.paper import EXAMPLE_SETTINGS, write_results  # noqa: PLC0415 - only the slow tests have Matplotlib
 
     workflow = (PROJECT / "workflows" / "paper.toml").read_text("utf-8")
     (tmp_path / "workflow.toml").write_text(workflow.replace("../example", small_flight.as_posix()), "utf-8")
-    run = run_flight(tmp_path, tmp_path / "run", "--to", "sensitivity")
+    run = run_flight(tmp_path, tmp_path / "run", "--to", "sensitivity", *EXAMPLE_SETTINGS)
     pairs = pd.read_parquet(run / "pairs.parquet").query("selected")
     assert list(pairs.src_frame_id[1:]) == list(pairs.ref_frame_id[:-1])
     assert pd.read_parquet(run / "further_depths").empty

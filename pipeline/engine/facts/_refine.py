@@ -45,13 +45,22 @@ class CheckedSigmas(Facts):
     lens_factor: float = 1.0
 
 
+class ListedPoint(Facts):
+    """A surveyed point as its list has it."""
+
+    xyz: Sequence[float]
+    units: Sequence[str]  # of x and y, and of z
+    has_sigmas: bool  # otherwise, `control_sigma_m` gives them
+
+
 class SurveyError(Facts):
     """A `GcpError`: the map minus the survey, east, north and up."""
 
     name: str = ""
     error_m: list[float]
     sigma_m: list[float]
-    survey_sigma_m: list[float] | None = None  # as stated; only of checkpoints
+    survey_sigma_m: list[float] | None = None  # only of checkpoints
+    listed: ListedPoint | None = None  # likewise; None in runs of earlier versions
 
 
 class PointResiduals(Facts):
@@ -265,8 +274,8 @@ class RefineFacts(StageFacts):
     distances: LengthFit | None = None
     checkpoints: CheckpointErrors | None = None
     checkpoint_places_m: dict[str, list[float]] = Field(default_factory=dict)  # as surveyed, ENU
-    checkpoints_left_out: Sequence[str] = ()
-    checkpoints_far_off: Sequence[str] = ()  # those of them that have enough marks
+    checkpoints_left_out: Sequence[str] = ()  # their marks give no place
+    checkpoints_far_off: Sequence[str] = ()  # those of them that were only far off; only in runs of earlier versions
 
     @field_validator("shared_errors")
     @classmethod

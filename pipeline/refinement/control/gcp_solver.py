@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from pipeline.engine.errors import InputError
-from pipeline.engine.facts import Cause
+from pipeline.engine.facts import Cause, ListedPoint
 from pipeline.engine.progress import pluralize
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
@@ -195,6 +195,7 @@ class GcpError:
     sigma_m: Floats  # (3,) predicted sigma of this error, from pixels, poses and survey
     rays: int  # number of photos that see the point
     survey_sigma_m: Floats | None = None  # (3,) the part of the sigma that comes from the survey
+    listed: ListedPoint | None = None
 
 
 class SurveyedFlight:
@@ -288,11 +289,16 @@ class SurveyedFlight:
         covariance = np.linalg.inv(np.diag(sigma**-2) + np.einsum("mku,mkv->uv", weighted, by_all, optimize=True))
         return (covariance @ np.einsum("mku,mk->u", weighted, residual)).reshape(-1, 3), covariance
 
-    def position_errors(self, shift_m: Floats) -> list[GcpError]:
-        """The errors of the points without the shift (3,), which only shows which pixels are mistakes."""
+    def position_errors(self, shift_m: Floats, *, keeps_all: bool = False) -> list[GcpError]:
+        """The errors of the points without the shift (3,), which only shows which pixels are mistakes.
+
+        With `keeps_all`, a point whose other marks give no place is measured with its mistakes.
+        """
         errors, right = [], ~self.find_mistakes(shift_m)
         for i, point in enumerate(self.points):
             rows = np.flatnonzero(right & (self.point == i))
+            if keeps_all and not self._can_triangulate(rows):
+                rows = np.flatnonzero(self.point == i)
             if self._can_triangulate(rows):
                 covariance = _joint_covariance(self.flight.pose_covariances, [self.frames[row] for row in rows])
                 start, free = point.surveyed_m + shift_m, replace(point, sigma_m=np.inf, sigma_vertical_m=None)
@@ -461,7 +467,7 @@ def _format_px(off_px: float) -> str:
 
 def _gcp_error(point: GroundControlPoint, error_m: Floats, covariance: Floats, rays: int) -> GcpError:
     sigma = np.sqrt(np.diag(covariance) + point.sigmas_m**2)
-    return GcpError(point.name, error_m, sigma, rays, point.sigmas_m)
+    return GcpError(point.name, error_m, sigma, rays, point.sigmas_m, point.listed)
 
 
 def _own_covariances(covariances: PoseCovariances, frames: Sequence[str]) -> Floats:

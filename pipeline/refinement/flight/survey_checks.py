@@ -9,16 +9,17 @@ from typing import Any
 import numpy as np
 import shapely
 
+from pipeline.engine._checkpoints import BOTH_CAUSES, WRONG_SIGMAS, is_vegetated, label_far_checkpoints
 from pipeline.engine.progress import pluralize
 from pipeline.flight import Flight
 from pipeline.geometry.poses import PoseCovariances
 from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.refinement.control.checkpoint_marks import describe_stray_marks, measure_checkpoints
 from pipeline.refinement.control.gcp_solver import (
     FEWEST_POINTS,
     GcpError,
     SurveyedFlight,
     check_control_points,
-    describe_mistakes,
     gcp_statistics,
     reprojection_errors_px,
     warn_of_shift,
@@ -90,14 +91,28 @@ def warn_of_few_points(count: int) -> list[str]:
 
 def checkpoint_errors(points: Sequence[GroundControlPoint], log: Flight, refined: RefinedFlight) -> list[GcpError]:
     """The errors of a refined flight at surveyed points that it did not use."""
-    return SurveyedFlight(points, with_refined_poses(log, refined)).position_errors(np.zeros(3))
+    return measure_checkpoints(points, with_refined_poses(log, refined))
 
 
 def warn_of_checkpoints(points: Sequence[GroundControlPoint], log: Flight, refined: RefinedFlight) -> list[str]:
-    """A warning that names the marks which `checkpoint_errors` leaves out as mistakes."""
-    mistakes = describe_mistakes(SurveyedFlight(points, with_refined_poses(log, refined)), np.zeros(3))
-    text = f"marks of checkpoints that are far off do not count in the RMSE: {mistakes}"
-    return [f"{text}. Check image, name and coordinates; if they are right, the map is wrong there"] if mistakes else []
+    """Names the checkpoints that are far off or cannot be measured, and the marks that miss the others."""
+    flight = with_refined_poses(log, refined)
+    errors = measure_checkpoints(points, flight)
+    far = [
+        (error.name, float(np.linalg.norm(error.error_m)))
+        for error in errors
+        if np.any(np.abs(error.error_m) > WRONG_SIGMAS * error.sigma_m) and not is_vegetated(error.name)
+    ]
+    warnings = []
+    if far:
+        warnings.append(f"checkpoints that are far off count: {', '.join(label_far_checkpoints(far))}; {BOTH_CAUSES}")
+    if stray := describe_stray_marks(points, flight):
+        warnings.append(f"marks of checkpoints miss their other marks: {stray}. Check image and name")
+    if left_out := sorted({point.name for point in points} - {error.name for error in errors}):
+        warnings.append(
+            f"checkpoints not measured: {', '.join(left_out)}. Mark each in two photos from different places"
+        )
+    return warnings
 
 
 def with_refined_poses(log: Flight, refined: RefinedFlight) -> Flight:

@@ -299,7 +299,7 @@ def test_the_figures_are_those_of_the_standard() -> None:
     assert found["rmse_3d_m"] == pytest.approx(np.sqrt(17.5 + 0.75))
     assert found["mean_m"] == [1.5, 2.0, 1.0]
     sigmas = {"sigma_m": [0.1, 0.1, 0.1], "survey_sigma_m": [0.5, 0.5, 0.5]}
-    assert found["points"][1] == {"name": "b", "error_m": [0.0, 4.0, 3.0], "rays": 3, **sigmas}
+    assert found["points"][1] == {"name": "b", "error_m": [0.0, 4.0, 3.0], "rays": 3, "listed": None, **sigmas}
     assert "28 are missing, so this is no statement of compliance" in found["statement"]
     enough = checkpoint_metrics(points * (ASPRS_MIN_CHECKPOINTS // 2), 0.5)
     assert enough is not None

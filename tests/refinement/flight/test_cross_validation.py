@@ -12,7 +12,7 @@ from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
 from pipeline.refinement.flight._control_path import weigh_control
 from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.refined_flight import covisible_pairs
-from pipeline.refinement.flight.survey_checks import warn_of_checkpoints
+from pipeline.refinement.flight.survey_checks import checkpoint_errors, warn_of_checkpoints
 from tests.support.truth.flight_errors import TRUE, redraw, relief, seen_by
 
 CENTRE = np.array([799.5, 599.5])
@@ -119,9 +119,11 @@ def test_the_scale_of_a_trajectory_is_in_the_sigma_of_each_baseline(drawn):
 
 
 @pytest.mark.slow
-def test_a_checkpoint_that_does_not_count_is_named(drawn):
+def test_a_far_checkpoint_is_measured_and_named(drawn):
     points = control_points(drawn, 0.0)
     flight = refined(drawn, control=points[:4])
     assert warn_of_checkpoints(points[4:], drawn.log, flight) == []
     points[5] = replace(points[5], name="CHK-gate", surveyed_m=points[5].surveyed_m + 2.0)
-    assert "RMSE: CHK-gate (" in warn_of_checkpoints(points[4:], drawn.log, flight)[0]
+    (error,) = checkpoint_errors(points[5:6], drawn.log, flight)
+    assert error.error_m == pytest.approx([-2.0] * 3, abs=0.15)
+    assert "count: CHK-gate (3." in warn_of_checkpoints(points[4:], drawn.log, flight)[0]

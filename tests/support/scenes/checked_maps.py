@@ -19,6 +19,22 @@ def spread_places(count, rng):
     return np.array(places)
 
 
+LAYOUTS = {
+    "all over": spread_places,
+    "at random": lambda count, rng: rng.uniform(0.0, SITE_M, (count, 2)),
+    "in a corner": lambda count, rng: 0.3 * spread_places(count, rng),
+    "in one half": lambda count, rng: (0.5, 1.0) * spread_places(count, rng),
+    "in the middle": lambda count, rng: 0.6 * spread_places(count, rng) + 0.2 * SITE_M,
+    "along a road": lambda count, rng: np.outer(rng.uniform(0.0, 1.0, count), SITE_M) + rng.normal(0, 3, (count, 2)),
+}
+
+
+def enlarge_errors(errors_m, rng):
+    """Some of them grow, by a little or up to a blunder."""
+    factors = 1.0 + 10.0 ** rng.uniform(-2.0, 3.0, errors_m.shape)
+    return errors_m * np.where(rng.random(errors_m.shape) < rng.uniform(0.05, 0.6), factors, 1.0)
+
+
 def draw_error_field(rng):
     """A function from places (n, 2) to errors (n, 3): a shift, a similarity, a dome and noise, each of any size."""
     shift_m, turn_m, tilt_m, dome_m, noise_m = 10.0 ** rng.uniform(-2.5, -0.5, 5)
@@ -34,7 +50,9 @@ def draw_error_field(rng):
     return errors_at
 
 
-def checked_facts(places, errors_m, *, names=None, survey_m=0.001, predicted_m=10.0, origins=((0.0, 0.0),)):
+def checked_facts(
+    places, errors_m, *, names=None, survey_m=0.001, predicted_m=10.0, origins=((0.0, 0.0),), sigma_m=10.0, listed=None
+):
     """The map has one part of the site's size at each origin."""
     names = names or [f"CHK-{number}" for number in range(len(places))]
     mapped = np.random.default_rng(0).uniform(0.0, SITE_M, (100, 2))
@@ -44,7 +62,8 @@ def checked_facts(places, errors_m, *, names=None, survey_m=0.001, predicted_m=1
     ]
     east, north, up = np.mean(np.square(errors_m), axis=0)
     points = [
-        {"name": name, "error_m": list(error), "sigma_m": [10.0] * 3, "survey_sigma_m": [survey_m] * 3}
+        {"name": name, "error_m": list(error), "sigma_m": [sigma_m] * 3, "survey_sigma_m": [survey_m] * 3}
+        | {"listed": listed}
         for name, error in zip(names, errors_m, strict=True)
     ]
     refine = {
@@ -53,8 +72,8 @@ def checked_facts(places, errors_m, *, names=None, survey_m=0.001, predicted_m=1
     }
     accuracy = {
         "horizontal_m": predicted_m,
-        "shared_m": predicted_m,
-        "within_m": predicted_m,
+        "shared_m": 0.8 * predicted_m,
+        "within_m": 0.6 * predicted_m,
         "local_m": 0.001,
         "worst_share": 0.0,
     }

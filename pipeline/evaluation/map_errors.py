@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from functools import partial
 
 import numpy as np
 from scipy.spatial import KDTree
@@ -157,7 +158,7 @@ def _measure_shape(found: Registration) -> MapRegistration:
     unknown = MapRegistration.of(dict.fromkeys(names))
     if len(found.measured_rows) < FEWEST_ERRORS:
         return unknown
-    measure = _measure_two_thirds if found.is_on_terrain else _measure_robust_sigma
+    measure = partial(_measure_two_thirds, found.outlier_share) if found.is_on_terrain else _measure_robust_sigma
     return unknown | MapRegistration(
         without_shift_m=measure(found.within_m),
         without_datum_m=measure(found.shape_m),
@@ -171,9 +172,13 @@ def _measure_robust_sigma(errors_m: Floats) -> float:
     return float(describe_errors(errors_m)["sigma_m"])
 
 
-def _measure_two_thirds(errors_m: Floats) -> float:
-    """The size that 68 % stay below. Open ground has rough rims around a smooth middle, which a median would hide."""
-    return float(np.quantile(np.abs(errors_m - np.median(errors_m)), ONE_SIGMA_SHARE))
+def _measure_two_thirds(outlier_share: float, errors_m: Floats) -> float:
+    """The size that 68 % stay below. The outliers, which these errors lack, count as the largest.
+
+    Open ground has rough rims around a smooth middle, which a median would hide.
+    """
+    share = min(ONE_SIGMA_SHARE / (1.0 - outlier_share), 1.0)
+    return float(np.quantile(np.abs(errors_m - np.median(errors_m)), share))
 
 
 def _list_local_errors(found: Registration) -> Floats:

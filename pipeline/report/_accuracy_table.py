@@ -184,7 +184,8 @@ def _describe_reference(facts: RunFacts) -> Iterator[AccuracyNote]:
         text = f"In blocks that did not place the map, it is {format_metres(fit.check_rmse_m)} from the reference."
         yield AccuracyNote("Checks", text)
     if score.registration and (share := score.registration.outlier_share):
-        text = f"The figures leave out {_percent(share)} of the heights there: walls, changes or wrong points."
+        treatment = "count as gross errors" if score.is_terrain else "leave out"
+        text = f"The figures {treatment} {_percent(share)} of the heights there: walls, changes or wrong points."
         yield AccuracyNote("Outliers", text, is_detail=share < _NOTABLE_OUTLIERS)
     if score.registration and score.registration.is_steep:
         yield AccuracyNote("Slope", "The ground is too steep to compare heights, so tilt and shape are not measured.")

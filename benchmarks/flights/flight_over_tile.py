@@ -108,9 +108,7 @@ def _split_tiles(flight: TileFlight, folder: Path) -> tuple[np.ndarray, CRS]:
 
 
 def _build_local_scene(flight: TileFlight, returns: np.ndarray, crs: CRS) -> TileScene:
-    # As in docs/coordinates.md, a modern datum counts as that of the GNSS.
-    is_modern = abs(crs.ellipsoid.semi_major_metre - 6378137.0) < 0.1
-    degrees_from_tile = Transformer.from_crs(crs, crs.geodetic_crs if is_modern else 4326, always_xy=True)
+    degrees_from_tile = Transformer.from_crs(crs, find_gnss_datum(crs), always_xy=True)
     middle = flight.at or np.median(returns[:, :2], axis=0)
     lon, lat = degrees_from_tile.transform(*middle)
     local = f"+proj=tmerc +lon_0={lon} +lat_0={lat} +datum=WGS84"
@@ -185,6 +183,12 @@ def _build_xmp(altitude_m: float, above_takeoff_m: float, yaw_deg: float, pitch_
     ).encode()
 
 
+def find_gnss_datum(crs: CRS) -> CRS:
+    """That of the logged positions. As in docs/coordinates.md, a modern datum counts as that of the GNSS."""
+    is_modern = abs(crs.ellipsoid.semi_major_metre - 6378137.0) < 0.1
+    return crs.geodetic_crs if is_modern else CRS(4326)
+
+
 def trace_points(flight: Path, run: Path) -> TracedPoints:
     """Follows the pixel of each point of a run to the true surface."""
     scene = tile_scene.read_scene(flight)
@@ -200,8 +204,9 @@ def trace_points(flight: Path, run: Path) -> TracedPoints:
 
     crs = PointDataset(run / "points").crs
     units_m = [axis.unit_conversion_factor for axis in crs.axis_info]
-    map_from_local = Transformer.from_crs(scene.local, crs.to_2d(), always_xy=True)
-    true_m[:, :2] = np.transpose(map_from_local.transform(*true_m.T[:2])) * units_m[0]
+    degrees = Transformer.from_crs(scene.local, 4326, always_xy=True).transform(*true_m.T[:2])
+    map_from_degrees = Transformer.from_crs(find_gnss_datum(crs), crs.to_2d(), always_xy=True)
+    true_m[:, :2] = np.transpose(map_from_degrees.transform(*degrees)) * units_m[0]
     zero_m = scene.takeoff if "take" in crs.to_wkt().lower() else 0.0
     xyz_m = table[["x", "y", "z"]].to_numpy() * units_m + (0.0, 0.0, zero_m)
     errors_m = xyz_m - true_m

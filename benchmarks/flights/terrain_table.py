@@ -28,7 +28,7 @@ from pyproj import CRS, Transformer
 from scipy.interpolate import LinearNDInterpolator, NearestNDInterpolator
 from threadpoolctl import threadpool_limits
 
-from benchmarks.flights.flight_over_tile import TracedPoints, measure_errors, trace_points
+from benchmarks.flights.flight_over_tile import TracedPoints, find_gnss_datum, measure_errors, trace_points
 from benchmarks.flights.tiles_table import SITES, map_flight
 from benchmarks.rules.suite import run_command
 from pipeline.engine.facts import Estimate, require
@@ -106,11 +106,8 @@ class _Survey:
         """The true places (n, 2) of the points in this CRS, and their true heights (n,) above the ground, m."""
         of_map = PointDataset(run / "points").crs.to_2d()
         true_m = points.xyz_m - points.errors_m
-        # As in `flight_over_tile`, a modern datum counts as that of the GNSS.
-        is_modern = abs(self.crs.ellipsoid.semi_major_metre - 6378137.0) < 0.1
         degrees = Transformer.from_crs(of_map, of_map.geodetic_crs, always_xy=True).transform(*true_m.T[:2])
-        datum = self.crs.geodetic_crs if is_modern else of_map.geodetic_crs
-        xy = np.transpose(Transformer.from_crs(datum, self.crs, always_xy=True).transform(*degrees))
+        xy = np.transpose(Transformer.from_crs(find_gnss_datum(self.crs), self.crs, always_xy=True).transform(*degrees))
         ground = self.xyz[self.is_ground]
         return xy, true_m[:, 2] - self.unit_m * NearestNDInterpolator(ground[:, :2], ground[:, 2])(xy)
 

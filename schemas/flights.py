@@ -3,11 +3,11 @@
 import pyarrow as pa
 
 from schemas._columns import Column, TableSchema, count, float64, text, time_ns
-from schemas.points import BBOX
+from schemas.points import BBOX, GEOMETRY
 
 FLIGHTS = TableSchema(
     "flights",
-    4,
+    5,
     "One row for each flight of a dataset.",
     (
         text("flight_id", "As in its points."),
@@ -41,5 +41,6 @@ FLIGHTS = TableSchema(
         Column("accepted", pa.bool_(), "Whether the map meets `[accept]`; null without that section.", nullable=True),
         Column("acceptance", pa.string(), "The limits, with the figures that decided.", nullable=True),
         Column("name", pa.string(), "Of its card in a season, as `flight` in flights.csv; else null.", nullable=True),
+        Column(GEOMETRY, pa.binary(), "The footprint of its points: a MultiPolygon as WKB.", frame="dataset CRS"),
     ),
 )

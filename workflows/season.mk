@@ -8,7 +8,7 @@
 
 # Names go to the shell through the environment. So they may contain spaces, quotes and $.
 override FLIGHT := $(value FLIGHT)
-DATASET ?= dataset
+override DATASET := $(or $(value DATASET),dataset)
 export FLIGHT DATASET
 
 .PHONY: all

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 import numpy as np
 
+from pipeline.engine._flight_days import is_later_day
+from pipeline.exports.flight_dataset import FlightDataset, has_automatic_id, shorten_digests
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import READOUT, Camera, _slopes
 from pipeline.geometry.matches import SeenLens
@@ -24,3 +28,18 @@ def effects(self: SeenLens, pixels: Floats) -> tuple[Floats, Floats, Floats]:
     by_row = self.camera.row_shares(pixels)[:, None] * self.velocity_m_s
     change = self.ray_changes(self.camera.rays(pixels))
     return self.camera.readout_s * by_row, change, by_row[:, :, None] * self.errors[READOUT]
+
+
+def remove_outgrown(self: FlightDataset, flight_id: str, photos: Collection[str], spared: Collection[str]) -> list[str]:
+    """Deletes the flights with only some of these photos, unless they are of an earlier day or a user named them."""
+    outgrown = [
+        other
+        for other, row in self.rows.items()
+        if other not in spared
+        and not is_later_day(self.rows[flight_id]["last_time"], row["last_time"])
+        and has_automatic_id(row)
+        and set() < self.read_photos(other) < shorten_digests(photos)
+    ]
+    for other in outgrown:
+        self.remove(other)
+    return outgrown

@@ -17,6 +17,7 @@ MOVED = {
     "pipeline.depth_tables": "pipeline.depth.tables",
     "pipeline.depth_tables:DepthInputs.part": "pipeline.depth.tables:DepthInputs.subset",
     "pipeline.depth_tables:estimate_parts": "pipeline.depth.tables:estimate_shards",
+    "pipeline.exports.flight_dataset:FlightDataset.remove_outgrown": "pipeline._released.methods",
     "pipeline.georeferencing.bag_topics:split_topics": "pipeline.georeferencing.log_streams",
     "pipeline.engine.executors:default_jobs": "pipeline.engine.machine",
     "pipeline.engine.executors:usable_cores": "pipeline.engine.machine",

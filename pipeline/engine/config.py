@@ -59,8 +59,8 @@ class Configuration:
         return getattr(self.sections[section], name) if section in self.sections else None
 
 
-def load_workflow(path: Path, models: ConfigModels) -> Sections:
-    """Reads a workflow file and makes its paths absolute; the values are not validated yet."""
+def load_workflow(path: Path, models: ConfigModels, base: Path | None = None) -> Sections:
+    """Reads a workflow file; the values are not validated yet. Its paths count from `base`, or from its folder."""
     try:
         with path.open("rb") as stream:
             data = stream.read(WORKFLOW_BYTES.most + 1)
@@ -85,7 +85,7 @@ def load_workflow(path: Path, models: ConfigModels) -> Sections:
                 found=_shorten(section),
                 expected=f"[{name}]",
             )
-    return absolute_paths(sections, models, path.resolve().parent)
+    return absolute_paths(sections, models, base or path.resolve().parent)
 
 
 def absolute_paths(sections: Sections, models: ConfigModels, base: Path) -> Sections:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -9,6 +11,7 @@ from pathlib import Path
 
 from filelock import FileLock
 
+from pipeline.engine._locks import check_locks
 from pipeline.engine.errors import MissingDependencyError, ResourceError, UsageError
 from pipeline.engine.extras import install_command
 from pipeline.engine.run_folder import sync
@@ -17,6 +20,7 @@ from pipeline.engine.temporary_folders import temporary_folder
 
 # The package for each kind of storage that shows an object only when its upload is complete.
 _DRIVERS = {"s3": "s3fs", "gs": "gcsfs", "gcs": "gcsfs", "az": "adlfs", "abfs": "adlfs"}
+_LOCK = ".collect.lock"
 
 
 class OutputFolder:
@@ -52,6 +56,29 @@ class OutputFolder:
                 ) from None
         self._system.invalidate_cache()
 
+    @property
+    def location(self) -> str:
+        """Its absolute path, or its URL."""
+        return self._location
+
+    def list_beside(self) -> list[str]:
+        """The paths or the URLs of the folders whose names are `name_beside` of some label."""
+        parent, _, start = self.name_beside("").replace(os.sep, "/").rpartition("/")
+        if self._local:
+            names = [one.name for one in self._local.parent.glob("*/")]
+        else:
+            inside = self._root.rpartition("/")[0] or self._root
+            names = []
+            with suppress(FileNotFoundError):
+                paths = call_storage(parent, lambda: self._system.ls(inside, detail=False, refresh=True))
+                names = [path.rstrip("/").rpartition("/")[2] for path in paths]
+        return [self.name_beside(name.removeprefix(start)) for name in sorted(names) if name.startswith(start)]
+
+    def name_beside(self, label: str) -> str:
+        """The place of a folder with its name and a label. Beside a whole bucket, that lies within it."""
+        is_bucket = not self._local and "/" not in self._root.strip("/")
+        return f"{self._location}{'/dataset' if is_bucket else ''}-{label}"
+
     def locate(self, name: str) -> str:
         """The path or the URL of a file in it."""
         return f"{self._location}/{name}"
@@ -73,7 +100,8 @@ class OutputFolder:
                 yield scratch
             return
         self._local.mkdir(parents=True, exist_ok=True)
-        with FileLock(self._local / ".collect.lock", fallback_to_soft=False), temporary_folder(self._local) as scratch:
+        check_locks(self._local / _LOCK)
+        with FileLock(self._local / _LOCK, fallback_to_soft=False), temporary_folder(self._local) as scratch:
             yield scratch
 
     def put(self, file: Path, name: str) -> None:
@@ -86,6 +114,12 @@ class OutputFolder:
         target.parent.mkdir(parents=True, exist_ok=True)
         move(file, target)
         sync(target.parent)
+
+    def remove_if_empty(self) -> None:
+        """Deletes the folder if it has only its lock. Object storage has no empty folders."""
+        with suppress(OSError):
+            if self._local and all(one.name == _LOCK or not any(one.iterdir()) for one in self._local.iterdir()):
+                shutil.rmtree(self._local)
 
     def remove(self, name: str) -> None:
         """Deletes a file, and its folder if that is empty then."""

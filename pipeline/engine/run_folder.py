@@ -18,6 +18,7 @@ from typing import Any
 from filelock import FileLock, Timeout
 
 from pipeline.engine._accept_limits import AcceptConfig, add_acceptance
+from pipeline.engine._locks import check_locks
 from pipeline.engine.config import WorkflowSource
 from pipeline.engine.digests import FileDigests, digest_json
 from pipeline.engine.errors import ResourceError, UsageError
@@ -195,6 +196,7 @@ class RunFolder:
         try:
             self._initialize()
             (self.root / STATE_FOLDER).mkdir(exist_ok=True)
+            check_locks(self.root / STATE_FOLDER / "queue")
             with ExitStack() as queue:
                 queue.enter_context(FileLock(self.root / STATE_FOLDER / "queue", fallback_to_soft=False))
                 lock = FileLock(self.root / STATE_FOLDER / "lock", fallback_to_soft=False).acquire(blocking=False)

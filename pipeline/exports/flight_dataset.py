@@ -31,9 +31,10 @@ from pipeline.engine.flight_label import LABEL_KEY, FlightLabel
 from pipeline.engine.output_folder import OutputFolder
 from pipeline.engine.storage import open_file
 from pipeline.engine.verdict import Judgement, verdict_tags
+from pipeline.exports._footprints import list_rows, outline_points, read_crs, tabulate_flights
 from pipeline.exports.point_files import join_row_groups
 from pipeline.geodesy.crs import crs_height_datum
-from pipeline.geodesy.crs_texts import crs_label, join_height_axis
+from pipeline.geodesy.crs_texts import crs_label
 from pipeline.points.geoparquet import PointDataset, PointsWriter
 from pipeline.points.stac import TileFile, build_stac_collection, build_stac_item
 from schemas.flights import FLIGHTS
@@ -53,21 +54,33 @@ _SURELY_TEXT = re.compile(r"(?i)(?!inf|nan|epoch)[a-z].*|\d{8}-[0-9a-f]{10}")
 # The beginnings of the photos' digests, by which a flight that has grown knows its earlier self.
 _PHOTOS_KEY = b"epitransfer:photos"
 _DIGEST_LENGTH = 12
-# A log may correct the time zone of the photos.
-_SAME_DAY_NS = 24 * 3600 * 10**9
 _Row = dict[str, Any]
 
 
 class FlightDataset:
-    """Raises a UsageError if the folder has other files in the places of its own."""
+    """Raises a UsageError if the folder has other files in the places of its own.
 
-    def __init__(self, folder: OutputFolder, scratch: Path) -> None:
-        self._folder, self._scratch = folder, scratch
+    Without `scratch`, it can only be read. A new dataset that `is_plain` has no partitions; another keeps its layout.
+    """
+
+    def __init__(self, folder: OutputFolder, scratch: Path | None = None, *, is_plain: bool = False) -> None:
+        self._folder, self._given_scratch = folder, scratch
         self._earlier: set[str] = set()  # the files that lack some of today's columns
         self._read_json(_COLLECTION)
-        self._listed = self._read_table()
+        self._listed, self.crs = self._read_table()
         self.rows = self._find_flights(self._listed.values())  # by flight_id
-        self.crs = self._read_footer(self.rows[min(self.rows)]["file"])[1] if self.rows else None
+        if self.rows != self._listed:
+            self.crs = self._read_footer(self.rows[min(self.rows)]["file"])[1] if self.rows else None
+        self.is_plain = "=" not in self.rows[min(self.rows)]["file"] if self.rows else is_plain
+
+    @property
+    def location(self) -> str:
+        """Its path or its URL."""
+        return self._folder.location
+
+    @property
+    def _scratch(self) -> Path:
+        return require(self._given_scratch)
 
     def has(self, flight_id: str, key: str) -> bool:
         """Whether these very points are there."""
@@ -90,50 +103,45 @@ class FlightDataset:
         self.crs = self.crs or points.crs
         label, file = require(points.label), self._scratch / "points.parquet"
         row = _describe_flight(points, verdict, errors) | {"key": key, "name": name}
+        row["file"] = self._name_file(label.flight_id)
         self._read_json(_name_item(label.flight_id))
         tags = {_ROW_KEY: json.dumps(row), _PHOTOS_KEY: " ".join(sorted(shorten_digests(photos)))}
         self._upgrade_files()
-        if not any(map(_SURELY_TEXT.fullmatch, [label.flight_id, *self.rows])):
+        if not (self.is_plain or any(map(_SURELY_TEXT.fullmatch, [label.flight_id, *self.rows]))):
             with PointsWriter(file, self.crs, points.bounds, _PARTITIONED, tags={_ROW_KEY: "{}"}):
                 pass
             self._folder.put(file, _TEXT_PARTITION)
         with PointsWriter(
-            file, self.crs, points.bounds, _PARTITIONED, verdict,
+            file, self.crs, points.bounds, POINTS if self.is_plain else _PARTITIONED, verdict,
             epoch=points.epoch, is_portable=True, label=label, tags=tags,
         ) as writer:  # fmt: skip
             for table in join_row_groups(points.tables()):
                 writer.write(table)
-        self.rows[label.flight_id] = row | {"bytes": file.stat().st_size}
+        row["bytes"] = file.stat().st_size
         self._folder.put(file, row["file"])
+        self.rows[label.flight_id] = row
 
-    def remove_outgrown(self, flight_id: str, photos: Collection[str], spared: Collection[str]) -> list[str]:
-        """Deletes the flights that had only some of these photos, unless a user named them; returns their ids."""
-        time_ns = self.rows[flight_id]["first_time"] or 0
-        outgrown = [
-            other
-            for other, row in self.rows.items()
-            if other not in spared
-            and abs((row["first_time"] or 0) - time_ns) < _SAME_DAY_NS
-            and has_automatic_id(row)
-            and set() < self.read_photos(other) < shorten_digests(photos)
-        ]
-        for other in outgrown:
-            self.remove(other)
-        return outgrown
+    def _name_file(self, flight_id: str) -> str:
+        if self.is_plain:
+            # Readers skip a file that begins with an underscore.
+            return f"points/{re.sub('^_', '%5F', _escape(flight_id))}.parquet"
+        return f"points/flight_id={_escape(flight_id)}/points.parquet"
 
     def remove(self, flight_id: str) -> None:
         """Deletes a flight. After the last one, the next gives the dataset its CRS."""
         self._read_json(_name_item(flight_id))
-        self._folder.remove(_name_item(flight_id))
         file = self.rows.pop(flight_id)["file"]
+        if not self.rows:
+            # Before its points: nothing would mend the catalogue of a dataset without any.
+            for name in (_TEXT_PARTITION, _TABLE, _COLLECTION):
+                self._folder.remove(name)
+            self._listed = {}
+            self.crs = None
+        self._folder.remove(_name_item(flight_id))
         self._folder.remove(file)
         self._earlier.discard(file)
         if not self.rows:
-            for name in (_TEXT_PARTITION, _TABLE, _COLLECTION):
-                self._folder.remove(name)
             self._earlier.clear()
-            self._listed = {}
-            self.crs = None
 
     def read_photos(self, flight_id: str) -> set[str]:
         """The shortened digests of a flight's photos; none if version 0.5 or an earlier one collected it."""
@@ -147,15 +155,25 @@ class FlightDataset:
         if self.crs is None:
             return
         self._upgrade_files()
+        self.rows = {flight_id: self._with_footprint(row) for flight_id, row in self.rows.items()}
         items = self._folder.list_sizes("items")
         for flight_id, row in self.rows.items():
             if row != self._listed.get(flight_id) or _name_item(flight_id) not in items:
                 self._write_json(_name_item(flight_id), _build_item(row, self.crs))
         if self.rows != self._listed:
-            pq.write_table(FLIGHTS.from_rows(self.rows.values()), self._scratch / _TABLE)
+            pq.write_table(tabulate_flights(self.rows.values(), self.crs), self._scratch / _TABLE)
             self._folder.put(self._scratch / _TABLE, _TABLE)
+            self._listed = dict(self.rows)
         files = [_as_tile(row) for row in self.rows.values()]
         self._write_json(_COLLECTION, build_stac_collection(files, self.crs, [*map(_name_item, self.rows)]))
+
+    def _with_footprint(self, row: _Row) -> _Row:
+        """Earlier versions stored none."""
+        if row[GEOMETRY]:
+            return row
+        with open_file(self._folder.locate(row["file"])) as stream:
+            batches = pq.ParquetFile(stream).iter_batches(columns=["x", "y"], use_threads=False)
+            return row | {GEOMETRY: outline_points(batches, _as_tile(row).bounds)}
 
     def _upgrade_files(self) -> None:
         for name in sorted(self._earlier):
@@ -188,21 +206,19 @@ class FlightDataset:
             tags = pq.read_metadata(stream).metadata
             if int(tags[_VERSION]) < POINTS.version:
                 self._earlier.add(name)
-            crs = CRS.from_json_dict(json.loads(tags[b"geo"])["columns"][GEOMETRY]["crs"])
-            return json.loads(tags[_ROW_KEY]), join_height_axis(crs)
+            return json.loads(tags[_ROW_KEY]), read_crs(tags)
         raise self._foreign_error(name)
 
-    def _read_table(self) -> dict[str, _Row]:
+    def _read_table(self) -> tuple[dict[str, _Row], CRS | None]:
         if (data := self._read(_TABLE)) is None:
-            return {}
+            return {}, None
         with suppress(ValueError):
-            table = pq.ParquetFile(pa.BufferReader(data)).read(use_threads=False)
+            table = pq.ParquetFile(pa.BufferReader(data), arrow_extensions_enabled=False).read(use_threads=False)
             if _is_earlier_table(table.schema):
                 # So each file is opened, and shows its own version.
-                return {}
+                return {}, None
             FLIGHTS.check(table)
-            plain = [one.with_type(pa.int64()) if pa.types.is_timestamp(one.type) else one for one in table.schema]
-            return {row["flight_id"]: row for row in table.cast(pa.schema(plain)).to_pylist()}
+            return {row["flight_id"]: row for row in list_rows(table)}, read_crs(table.schema.metadata)
         raise self._foreign_error(_TABLE)
 
     def _read_json(self, name: str) -> Any:
@@ -284,7 +300,7 @@ def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: As
         "version": label.version,
         "settings": json.dumps(label.settings),
         "inputs": json.dumps(label.inputs),
-        "file": f"points/flight_id={_escape(label.flight_id)}/points.parquet",
+        GEOMETRY: outline_points(points.within(None, ()), points.bounds),
     }
 
 
@@ -300,7 +316,7 @@ def _name_item(flight_id: str) -> str:
 
 def _as_tile(row: _Row) -> TileFile:
     times_ns = None if row["first_time"] is None else (row["first_time"], row["last_time"])
-    return TileFile("points", row["points"], tuple(row[side.name] for side in BBOX), times_ns)
+    return TileFile(quote(Path(row["file"]).stem), row["points"], tuple(row[side.name] for side in BBOX), times_ns)
 
 
 def _build_item(row: _Row, crs: CRS) -> dict[str, Any]:

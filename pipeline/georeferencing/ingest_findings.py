@@ -13,6 +13,7 @@ from pipeline.engine.facts import IngestFacts, Origin, PlacedBy
 from pipeline.engine.progress import format_length, list_first, pluralize
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geodesy.vertical_datums import UNKNOWN
+from pipeline.georeferencing._blended_days import describe_blended_days
 from pipeline.georeferencing.ingest_tables import IngestTables
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos
@@ -63,6 +64,7 @@ def list_problems(
     yield from (f"RTK positions of the .MRK file not used: {text}" for text in [*unread, *unfit])
     yield from _log_problems(placed, logs)
     yield from found.warnings
+    yield from describe_blended_days(found.frames)
     if lost := placed.unmatched_exposures.get("photos"):
         yield f"{pluralize(len(lost), 'photo')} in the log, but not among your files: {_join_first(lost)}"
     if spare := placed.unmatched_exposures.get("triggers"):

@@ -145,8 +145,13 @@ def _place(
 
 def read_area(path: Path, points: PointDataset) -> shapely.Geometry:
     """All outlines of a file that lie on the map, as one geometry in its CRS; warns of the other features."""
+    return place_area(path, points.crs, points.bounds)
+
+
+def place_area(path: Path, crs: CRS, bounds: Sequence[float]) -> shapely.Geometry:
+    """The same for a map with these bounds (6,)."""
     outlines, unread = read_outlines(path)
-    areas, unplaced = place_outlines(outlines, points.crs, points.bounds)
+    areas, unplaced = place_outlines(outlines, crs, bounds)
     skipped = [f"{one.name}: {one.problem}" for one in (*unplaced, *unread)]
     if not areas:
         raise empty_area_error("; ".join(f"outline {text}" for text in skipped[:5]))

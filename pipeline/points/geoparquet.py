@@ -157,6 +157,7 @@ class PointDataset:
     """Reads the points dataset of a run; raises an InputError if there is none, or a file is damaged.
 
     Dense points come with `correlation_m`: those nearer to one another than this share their local errors.
+    With `files`, only these are read.
     """
 
     area: Any = None  # the shapely polygons that products of these points are cut to
@@ -164,9 +165,9 @@ class PointDataset:
     label: FlightLabel | None = None  # the files of earlier versions have none
     _group: int | None = None  # the only row group that is read of each file
 
-    def __init__(self, folder: Path, correlation_m: float = 0.0) -> None:
+    def __init__(self, folder: Path, correlation_m: float = 0.0, files: Sequence[Path] = ()) -> None:
         self.correlation_m = correlation_m
-        self.files = parquet_files(folder)
+        self.files = list(files) or parquet_files(folder)
         if not self.files:
             raise InputError(
                 "E-POINTS-01",
@@ -267,7 +268,8 @@ class PointDataset:
                     if stored:
                         yield file.read_row_group(group, names, use_threads=False)
                     else:
-                        table = upgrade_table(remove_extension_type(file.read_row_group(group)), POINTS.name)
+                        table = _decode_flight_id(remove_extension_type(file.read_row_group(group)))
+                        table = upgrade_table(table, POINTS.name)
                         table = _with_flight_id(table, self.label)
                         yield table if names is None else table.select(names)
         except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
@@ -281,6 +283,14 @@ def _touches(metadata: pq.FileMetaData, group: int, box: Sequence[float]) -> boo
         found is None or not found.has_min_max or (found.min <= high and found.max >= low)
         for found, low, high in zip(ranges, box[:2], box[2:], strict=True)
     )
+
+
+def _decode_flight_id(table: pa.Table) -> pa.Table:
+    """In a dataset of many flights, it is the key of a partition, and so a dictionary."""
+    index = table.schema.get_field_index("flight_id")
+    if index < 0 or not pa.types.is_dictionary(table.field(index).type):
+        return table
+    return table.set_column(index, table.field(index).with_type(pa.string()), table.column(index).cast(pa.string()))
 
 
 def remove_extension_type(table: pa.Table) -> pa.Table:
@@ -339,7 +349,7 @@ def _metadata(path: Path) -> tuple[pq.FileMetaData, dict[str, Any]]:
     try:
         with pq.ParquetFile(path, arrow_extensions_enabled=False) as file:
             metadata, schema = file.metadata, file.schema_arrow
-        upgrade_table(schema.empty_table(), POINTS.name)
+        upgrade_table(_decode_flight_id(schema.empty_table()), POINTS.name)
         geo: dict[str, Any] = json.loads(metadata.metadata[b"geo"])["columns"][GEOMETRY]
     except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
         raise _damaged_error("E-POINTS-02", "cannot read a points file", path, error) from error

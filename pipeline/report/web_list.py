@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import os
+from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 from urllib.parse import quote
@@ -19,20 +21,33 @@ SITE = "site"
 """The web map in the folder of a flight."""
 
 
-def write_list(folder: Path) -> Path | None:
+@dataclass(frozen=True, slots=True)
+class Delivery:
+    """What has become of a flight. Its web map may be older than that."""
+
+    dataset: str = ""  # the name of the one that has its points
+    refusal: str = ""  # why its present map is not delivered
+
+
+def write_list(folder: Path, deliveries: Mapping[str, Delivery] | None = None) -> Path | None:
     """Lists the maps in the folders below this one, the latest first; None if there are none.
 
-    The page is index.html, unless that is a file of the user.
+    The page is index.html, unless that is a file of the user. It also names the `deliveries` that are refused.
     """
+    deliveries = deliveries or {}
     flights = []
     for site in sorted(folder.glob(f"*/{SITE}")):
         # The user may have other folders there.
         with suppress(OSError, ValueError, LookupError, TypeError):
-            flights.append(_describe(site))
-    if not flights:
+            flights.append(_describe(site) | {"delivery": deliveries.get(site.parent.name, Delivery())})
+    shown = {one["name"] for one in flights}
+    refused = {name: one for name, one in deliveries.items() if one.refusal and name not in shown}
+    if not (flights or refused or _is_own(folder / "index.html")):
         return None
+    folder.mkdir(exist_ok=True)
     flights.sort(key=lambda one: one["date"], reverse=True)
-    page = _seal(load_template("web_list.html.jinja").render(flights=flights).encode(errors="replace") + b"\n")
+    text = load_template("web_list.html.jinja").render(flights=flights, refused=refused)
+    page = _seal(text.encode(errors="replace") + b"\n")
     numbers, path = count(2), folder / "index.html"
     while os.path.lexists(path) and not _is_own(path):
         say(f"warning: {path} stays as it is, because the last command did not write it so")

@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from glob import escape
+from operator import itemgetter
 from pathlib import Path
 
 from pipeline.engine.errors import EpiTransferError, InputError
@@ -22,7 +23,9 @@ from pipeline.readers.files import (
     MARK_SUFFIXES,
     TILE_SUFFIXES,
     VIDEO_SUFFIXES,
+    ImageNames,
     describe_other_photos,
+    find_files,
     find_sidecars,
     is_log_folder,
     read_source,
@@ -68,6 +71,34 @@ _IMAGE_KEYS = {ImageKind.PHOTO: "photos", ImageKind.HEIGHTS: _RASTER, ImageKind.
 def find_flight_inputs(folder: Path) -> tuple[dict[str, list[str]], list[str]]:
     """The values by the key of a workflow, and notes on the other files; raises an InputError without images."""
     named, unused = find_inputs(folder)
+    return named, _describe_unused(folder, named, unused, "")
+
+
+def find_card_inputs(folder: Path) -> tuple[dict[str, list[str]], list[str]]:
+    """The same for a card of a season. Nobody watches that, so a single list of its photos' positions counts too."""
+    named, unused = find_inputs(folder)
+    lists = [path for path in unused.get(_OTHER, ()) if "photos" in named and _places_photos(folder, path)]
+    if len(lists) == 1:
+        named.setdefault("logs", []).append(lists[0].as_posix())
+        unused[_OTHER].remove(lists[0])
+    return named, _describe_unused(folder, named, unused, f" in {folder.parent.name}/{folder.name}.toml")
+
+
+def _places_photos(folder: Path, path: Path) -> bool:
+    """Whether a file is a list of positions that names photos of a folder."""
+    if path.suffix.lower() not in (".csv", ".txt"):
+        return False
+    with suppress(EpiTransferError):
+        photos = ImageNames({file: file for file in find_files(str(folder), IMAGE_SUFFIXES)})
+        streams = read_log(str(folder / path)).positions
+        return any(photos.find_frames(name) for stream in streams for name in stream.image_names if name)
+    return False
+
+
+def _describe_unused(
+    folder: Path, named: Mapping[str, list[str]], unused: Mapping[str, list[Path]], where: str
+) -> list[str]:
+    """`where` says into which file a setting goes."""
     if not named.keys() & SOURCE_KEYS:
         others = describe_other_photos([str(folder)]) if folder.is_dir() else ""
         raise InputError(
@@ -75,14 +106,14 @@ def find_flight_inputs(folder: Path) -> tuple[dict[str, list[str]], list[str]]:
             hint=CONVERT_PHOTOS if others else "copy the files of the flight into it",
         )  # fmt: skip
     notes = []
-    for kind, paths in unused.items():
+    for kind, paths in filter(itemgetter(1), unused.items()):
         heading = f"not in the workflow{f', as {kind}' if kind else ''}: {list_first(paths, _MOST_NAMED)}"
-        advice = [_advise(folder, path, kind, named) for path in paths[:_MOST_NAMED]]
+        advice = [_advise(folder, path, kind, named, where) for path in paths[:_MOST_NAMED]]
         notes.append("\n  ".join([heading, *filter(None, advice)]))
-    return named, notes
+    return notes
 
 
-def _advise(folder: Path, path: Path, kind: str, named: Mapping[str, list[str]]) -> str:
+def _advise(folder: Path, path: Path, kind: str, named: Mapping[str, list[str]], where: str) -> str:
     """The line of a workflow that would use a file, with what that setting has so far; empty if none takes it."""
     if kind in (_OWN, _COPY):
         return ""
@@ -97,7 +128,7 @@ def _advise(folder: Path, path: Path, kind: str, named: Mapping[str, list[str]])
     section, key = setting
     names = [*([] if key in _SINGLE_FILES else named.get(key, [])), path.as_posix()]
     value = json.dumps(names if names[1:] else names[0], ensure_ascii=False)
-    return f"to use {path.as_posix()}, under [{section}]: {key} = {value}"
+    return f"to use {path.as_posix()},{where} under [{section}]: {key} = {value}"
 
 
 def find_inputs(folder: Path) -> tuple[dict[str, list[str]], dict[str, list[Path]]]:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
+import pyarrow as pa
 from pyproj import CRS
 
 from pipeline.engine._acceptance import refuse_unaccepted
+from pipeline.engine._flight_days import is_later_day
 from pipeline.engine.assessment import assess
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import (
@@ -24,7 +27,7 @@ from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
 from pipeline.engine.verdict import verdict_fields
-from pipeline.exports.flight_dataset import FlightDataset, find_first_time_ns, has_automatic_id
+from pipeline.exports.flight_dataset import FlightDataset, find_first_time_ns, has_automatic_id, shorten_digests
 from pipeline.geodesy.crs import crs_height_datum, parse_crs
 from pipeline.geodesy.crs_texts import crs_label
 from pipeline.geodesy.enu import is_engineering
@@ -39,12 +42,13 @@ _MOST_STRETCH = 0.01
 _OTHER_CRS = "collect it into another folder, or give a --crs for all flights"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, eq=False)
 class RunPoints:
     """The sparse or the dense ones."""
 
     folder: RunFolder
     points: PointDataset
+    card: str | None = None  # its name in a season
 
     @property
     def flight_id(self) -> str:
@@ -63,44 +67,62 @@ class RunPoints:
         own_first_ns = find_first_time_ns(self.points)
         return own_first_ns is not None and own_first_ns <= last_ns and first_ns <= require(self.points.last_time_ns)
 
-    def read_photo_digests(self) -> list[str]:
-        """None if the run was cut down to its points."""
+    @cached_property
+    def photos(self) -> dict[str, int | None]:
+        """The time of each photo by its shortened digest; none if the run was cut down to its points."""
         try:
-            return list(read_table(self.folder.output_path("frames"), "frames")["image_sha256"].to_pylist())
+            frames = read_table(self.folder.output_path("frames"), "frames")
         except InputError:
-            return []
+            return {}
+        pairs = zip(frames["image_sha256"].to_pylist(), frames["time"].cast(pa.int64()).to_pylist(), strict=True)
+        return {digest: time_ns for whole, time_ns in pairs for digest in shorten_digests([whole])}
+
+    def continues(self, photos: Collection[str]) -> bool:
+        """Whether it has some of these photos, and no others of a later day. Those would make a new flight."""
+        shared_ns = [time_ns for digest, time_ns in self.photos.items() if digest in photos]
+        last_ns, last_shared_ns = (max(filter(None, some), default=None) for some in (self.photos.values(), shared_ns))
+        return bool(shared_ns) and not is_later_day(last_ns, last_shared_ns)
+
+    @cached_property
+    def key(self) -> str:
+        """Changes with its points, their verdict and their errors."""
+        folder = self.folder
+        return digest_json([digest_results(folder), verdict_fields(folder.judgement), assess(folder.facts).to_json()])
+
+    def is_current_in(self, dataset: FlightDataset) -> bool:
+        """Whether a dataset has these very points, with the name of their card."""
+        return dataset.has(self.flight_id, self.key) and self.card in (None, dataset.rows[self.flight_id]["name"])
 
 
-def open_run_points(run: Path, *, dense: bool) -> RunPoints:
+def open_run_points(run: Path, *, dense: bool, card: str | None = None) -> RunPoints:
     """Raises an error if the run has no such points, or fails `[accept]`."""
     points = open_points(run, dense=dense)
     refuse_unaccepted(find_acceptance(RunFolder(run)), run)
-    return RunPoints(RunFolder(run, shows_unused=dense), points)
+    return RunPoints(RunFolder(run, shows_unused=dense), points, card)
 
 
-def collect_flight(dataset: FlightDataset, flight: RunPoints, crs: str | None, name: str | None = None) -> str:
-    """Adds or replaces a flight, with the `name` of its card; returns what was done."""
-    folder, verdict = flight.folder, flight.folder.judgement
-    if verdict and verdict.needs_warning:
-        say(f"warning: {name or flight.flight_id}: {verdict.describe()}")
-    errors = assess(folder.facts)
-    key = digest_json([digest_results(folder), verdict_fields(verdict), errors.to_json()])
-    held_name = dataset.rows.get(flight.flight_id, {}).get("name")
-    if dataset.has(flight.flight_id, key) and name in (None, held_name):
-        return "up to date"
-    done = "replaced" if flight.flight_id in dataset.rows else "added"
-    wanted = dataset.crs or crs
-    if dataset.crs and dataset.rows.keys() == {flight.flight_id} and crs_height_datum(dataset.crs) in UNCONVERTIBLE:
-        # The flight may have gained a datum, and no other one needs the old heights.
-        wanted = wanted if crs_height_datum(flight.points.crs) == crs_height_datum(dataset.crs) else crs
-    points = _convert(flight, wanted)
+def warn_of_flight(flight: RunPoints) -> None:
+    """Of its verdict."""
+    if (verdict := flight.folder.judgement) and verdict.needs_warning:
+        say(f"warning: {flight.card or flight.flight_id}: {verdict.describe()}")
+
+
+def fit_flight(flight: RunPoints, crs: CRS | str | None, *, may_stretch: bool = False) -> PointDataset:
+    """Its points in the CRS of a dataset, or of --crs; raises a MissingInformationError if they do not fit that."""
+    points = _convert(flight, crs)
     if points is not flight.points:
-        _check_scale(flight.flight_id, points, is_wanted=crs is not None)
+        _check_scale(flight.flight_id, points, is_wanted=may_stretch)
+    return points
+
+
+def add_flight(dataset: FlightDataset, flight: RunPoints, points: PointDataset) -> str:
+    """Adds or replaces a flight with the points of `fit_flight`; returns what was done."""
+    folder = flight.folder
     check_same_results(folder)
-    if wanted is not dataset.crs:
-        dataset.crs = points.crs
-    dataset.add(points, key, verdict, errors, flight.read_photo_digests(), name or held_name)
-    return f"{done}, {points.rows} points"
+    held = dataset.rows.get(flight.flight_id)
+    name = flight.card or (held and held["name"])
+    dataset.add(points, flight.key, folder.judgement, assess(folder.facts), flight.photos, name or None)
+    return f"{'replaced' if held else 'added'}, {points.rows} points"
 
 
 def _convert(flight: RunPoints, crs: CRS | str | None) -> PointDataset:
@@ -136,16 +158,18 @@ def _check_scale(flight_id: str, points: PointDataset, *, is_wanted: bool) -> No
         say(f"warning: {flight_id}: {text}")
 
 
-def check_dataset(dataset: FlightDataset, product: str, crs: str | None) -> None:
-    """Raises a UsageError if it has another product or CRS."""
+def check_dataset(dataset: FlightDataset, product: str, crs: str | None, *, is_plain: bool = False) -> None:
+    """Raises a UsageError if it has another product or CRS. It also keeps its layout, which needs only a note."""
     wanted = parse_crs(crs, "--crs") if crs else None
     if dataset.crs is None:
         return
+    if is_plain and not dataset.is_plain:
+        say(f"warning: --plain is not used, because {dataset.location} keeps its layout; choose a new folder")
     held = next(iter(dataset.rows.values()))["product"]
     if held != product or wanted not in (None, dataset.crs, horizontal_part(dataset.crs)):
         raise UsageError(
             "E-COLLECT-02", "the dataset has another product or CRS", found=f"{held} in {crs_label(dataset.crs)}",
-            hint=f"use --product {held} without --crs, or choose a new folder",
+            hint=f"{'leave out --crs' if held == product else f'use --product {held}'}, or choose a new folder",
         )  # fmt: skip
 
 

@@ -117,6 +117,8 @@ def season(
     scheduler: str | None = None,
     progress: bool = False,
     strict: bool = True,
+    crs: str | None = None,
+    plain: bool = False,
 ) -> pa.Table:
     """Maps all cards of a folder, like `epitransfer season`, and returns the rows of its `flights.csv`.
 
@@ -127,7 +129,7 @@ def season(
     from stages.commands._season.steps import map_season  # noqa: PLC0415
 
     overrides = [("Python", _sections(settings or {}))]
-    options = SeasonOptions(flight, _plain(dataset), sites, overrides, scheduler)
+    options = SeasonOptions(flight, _plain(dataset), sites, overrides, scheduler, crs=crs, is_plain=plain)
     work = partial(map_season, Season(_path(folder), options), _jobs(jobs))
     result = call_in_child(work, _listener(progress=progress))
     if strict:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -11,18 +12,27 @@ import typer
 
 from pipeline.engine.errors import (
     EpiTransferError,
-    InputError,
     MissingInformationError,
     UnusableMapError,
     UsageError,
 )
+from pipeline.engine.facts import require
 from pipeline.engine.output_folder import OutputFolder
 from pipeline.engine.progress import pluralize, say
 from pipeline.exports.flight_dataset import FlightDataset
 from pipeline.geodesy.crs import crs_height_datum
 from pipeline.geodesy.crs_texts import crs_label
 from pipeline.geodesy.vertical_datums import UNCONVERTIBLE
-from stages.commands._run_points import RunPoints, check_dataset, collect_flight, list_dataset_doubts, open_run_points
+from stages.commands._dataset_update import StoredFlight, store_flights
+from stages.commands._run_points import (
+    RunPoints,
+    add_flight,
+    check_dataset,
+    fit_flight,
+    list_dataset_doubts,
+    open_run_points,
+    warn_of_flight,
+)
 from stages.commands.export_requests import check_destination
 from stages.commands.json_output import format_json
 
@@ -37,6 +47,9 @@ def command(
         str | None, typer.Option(metavar="EPSG:N", help="Of a new dataset; default: that of the first flight.")
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")] = False,
+    plain: Annotated[
+        bool, typer.Option("--plain", help="A new dataset gets points/ID.parquet, which GDAL and Dask open too.")
+    ] = False,
 ) -> None:
     """Adds or replaces flights. Those that cannot be taken are named after the others are written."""
     folder = OutputFolder(to)
@@ -44,23 +57,15 @@ def command(
         check_destination(runs[0], Path(to) / "points")
     show = say if as_json else typer.echo
     flights, refused = _open_flights(runs, dense=product == "dense")
-    outcomes = {}
     with folder.open_scratch() as scratch:
-        dataset = FlightDataset(folder, scratch)
-        check_dataset(dataset, product, crs)
+        dataset = FlightDataset(folder, scratch, is_plain=plain)
+        check_dataset(dataset, product, crs, is_plain=plain)
         _check_ids(dataset, flights)
-        given_ids = {flight.flight_id for flight in flights}
-        for flight in flights:
-            try:
-                outcome = collect_flight(dataset, flight, crs)
-            except (InputError, MissingInformationError) as error:
-                refused[f"{flight.flight_id} ({flight.folder.root})"] = error
-                continue
-            if outgrown := dataset.remove_outgrown(flight.flight_id, flight.read_photo_digests(), given_ids):
-                outcome += f"; it replaces {', '.join(outgrown)}, which had fewer of its photos"
-            outcomes[flight.flight_id] = outcome
-            show(f"{flight.flight_id}: {outcome}")
-        dataset.write_catalogue()
+        stored, unfit = store_flights(flights, partial(_store, dataset, crs), [dataset])
+    refused |= {f"{flight.flight_id} ({flight.folder.root})": error for flight, error in unfit.items()}
+    outcomes = {one.flight.flight_id: _describe_outcome(one) for one in stored}
+    for flight_id, outcome in outcomes.items():
+        show(f"{flight_id}: {outcome}")
     total = sum(row["points"] for row in dataset.rows.values())
     label = crs_label(dataset.crs) if dataset.crs else None
     if label:
@@ -74,6 +79,30 @@ def command(
         typer.echo(format_json(whole | {"collected": outcomes, "refused": reasons, "warnings": warnings}))
     if refused:
         raise _explain_refusals(refused)
+
+
+def _store(dataset: FlightDataset, crs: str | None, flight: RunPoints) -> StoredFlight:
+    warn_of_flight(flight)
+    if flight.is_current_in(dataset):
+        return StoredFlight(flight, dataset, "up to date")
+    if dataset.crs and not _has_gained_datum(dataset, flight):
+        points = fit_flight(flight, dataset.crs, may_stretch=crs is not None)
+    else:
+        points = fit_flight(flight, crs, may_stretch=True)
+        dataset.crs = points.crs
+    return StoredFlight(flight, dataset, add_flight(dataset, flight, points))
+
+
+def _has_gained_datum(dataset: FlightDataset, flight: RunPoints) -> bool:
+    """Only if no other flight needs the old heights."""
+    held, own = crs_height_datum(require(dataset.crs)), crs_height_datum(flight.points.crs)
+    return dataset.rows.keys() == {flight.flight_id} and held in UNCONVERTIBLE and own != held
+
+
+def _describe_outcome(stored: StoredFlight) -> str:
+    if not stored.replaced:
+        return stored.outcome
+    return f"{stored.outcome}; it replaces {', '.join(stored.replaced)}, which had fewer of its photos"
 
 
 def _open_flights(runs: Sequence[Path], *, dense: bool) -> tuple[list[RunPoints], dict[str, EpiTransferError]]:

@@ -15,7 +15,7 @@ from pipeline.engine.errors import UsageError, run_checks
 from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import Product
 from pipeline.engine.machine import choose_jobs
-from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.run_folder import MANIFEST, RunFolder
 from pipeline.engine.storage import refuse_url
 from pipeline.engine.temporary_folders import temporary_folder
 from pipeline.engine.verdict import result_fields, warn_of_verdict
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 def command(
-    run: Annotated[Path, typer.Argument(metavar="RUN", help="Run folder.")],
+    run: Annotated[Path, typer.Argument(metavar="RUN", help="Run folder, or the folder of a dataset.")],
     to: Annotated[str, typer.Option("--to", metavar="FILE", help=describe_formats())],
     crs: Annotated[
         str | None, typer.Option(metavar="EPSG:N", help="CRS of the file; default: that of the run.")
@@ -86,6 +86,9 @@ def command(
     plain: Annotated[
         bool, typer.Option("--plain", help="LAS or LAZ without extra bytes, for programs that refuse them.")
     ] = False,
+    flight: Annotated[
+        list[str] | None, typer.Option(metavar="ID", help="Of a dataset: only this flight, or this card; repeatable.")
+    ] = None,
 ) -> None:
     """Writes points, rasters, contours, a mesh, volumes, a PDF, a web map, a COLMAP model or the lens.
 
@@ -95,7 +98,7 @@ def command(
     done = export_product(
         run, to, product=product, crs=crs, cell=cell, interval=interval, max_quality=max_quality, overwrite=overwrite,
         jobs=choose_jobs(jobs), scheduler=scheduler, strict=strict, area=area, base=base, lossless=lossless,
-        index=index, classes=classes, with_photos=with_photos, max_depth=max_depth, plain=plain,
+        index=index, classes=classes, with_photos=with_photos, max_depth=max_depth, plain=plain, flights=flight or (),
     )  # fmt: skip
     remark = warn_of_verdict(done.verdict)
     fields = asdict(done) | result_fields(done.verdict)
@@ -123,6 +126,7 @@ def export_product(
     jobs: int = 1,
     scheduler: str | None = None,
     strict: bool = False,
+    flights: Sequence[str] = (),
 ) -> Export:
     """Writes one file to a path or into object storage, with the options of the command."""
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
@@ -133,6 +137,10 @@ def export_product(
             run, path, product, crs, cell, interval, max_quality, area=area, base=base, lossless=lossless, index=index,
             classes=classes, with_photos=with_photos, max_depth=max_depth, plain=plain,
         )  # fmt: skip
+        if is_dataset:
+            from stages.commands._export_dataset import export_dataset  # noqa: PLC0415
+
+            return export_dataset(run, request, flights, overwrite=overwrite)
         request.check_unit(RunFolder(run).facts.ingest)
         if strict:
             refuse_unfit(RunFolder(run))
@@ -140,7 +148,10 @@ def export_product(
         with open_exporter(run, jobs, scheduler, shows_unused=asks_for_unused) as exporter:
             return exporter.write(request, overwrite=overwrite)
 
-    if "://" not in str(to):
+    is_dataset = _is_dataset(run)
+    if flights and not is_dataset:
+        raise UsageError("E-EXPORT-11", "invalid --flight", where=str(run), expected="this option only for a dataset")
+    if is_dataset or "://" not in str(to):
         refuse_url(to)
         return write(Path(to))
     scheme, _, inside = str(to).rstrip("/").partition("://")
@@ -151,6 +162,11 @@ def export_product(
         done = write(local / name)
         uploads.send(local / name, filter(Path.is_file, local.rglob("*")), overwrite=overwrite)
     return replace(done, path=to)
+
+
+def _is_dataset(folder: Path) -> bool:
+    """Its table may be missing after a stop. A run that was cut down to its points has neither."""
+    return not (folder / MANIFEST).exists() and ((folder / "flights.parquet").is_file() or (folder / "items").is_dir())
 
 
 def _open_uploads(folder: RunFolder, configuration: Configuration) -> Uploads | None:

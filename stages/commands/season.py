@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.progress import pluralize
 from pipeline.engine.terminal import BRIEF_PIPES
+from pipeline.exports.flight_dataset import FlightDataset
+from pipeline.geodesy.crs_texts import crs_label
 from stages.commands._season.layout import Season, SeasonOptions
 from stages.commands._season.steps import SeasonResult, map_season, outlive_terminal
 from stages.commands._season.table import tabulate_flights
@@ -31,6 +33,12 @@ def command(
     as_json: AsJson = False,
     device: Device = None,
     brief: Brief = False,
+    crs: Annotated[
+        str | None, typer.Option(metavar="EPSG:N", help="Of a new dataset; default: that of most flights with a datum.")
+    ] = None,
+    plain: Annotated[
+        bool, typer.Option("--plain", help="A new dataset gets points/ID.parquet, which GDAL and Dask open too.")
+    ] = False,
     # Makefiles pass on the options of `run`.
     dense: Annotated[bool, typer.Option("--dense", hidden=True)] = False,
     first: Annotated[str | None, typer.Option("--from", hidden=True)] = None,
@@ -48,7 +56,7 @@ def command(
     options = SeasonOptions(
         flight=flight or None, dataset=dataset or None, has_sites=not no_sites,
         overrides=parse_command_line(set_, device), scheduler=scheduler, dense=dense, first=first, last=last,
-        lidar=lidar, reference=reference,
+        lidar=lidar, reference=reference, crs=crs, is_plain=plain,
     )  # fmt: skip
     season = Season(folder.absolute(), options)
     result = map_season(season, choose_jobs(jobs))
@@ -57,20 +65,16 @@ def command(
 
 
 def _format_answer(season: Season, result: SeasonResult) -> str:
-    rows = result.collection.rows
-    dataset = {
-        "path": season.dataset,
-        "flights": list(rows),
-        "points": _count_points(result),
-        "crs": result.collection.crs,
-    }
+    datasets = [_describe_dataset(dataset) for dataset in result.collection.datasets]
+    first = datasets[0] if datasets else {"flights": [], "points": 0, "crs": None}
     return format_json(
         {
             "season": str(season.root),
             "table": str(result.table),
             "flights": [asdict(one) | {"log": str(season.locate_log(one.flight))} for one in result.flights],
             "failed": result.failed,
-            "dataset": dataset,
+            "dataset": first | {"path": season.dataset},
+            "datasets": [one for one in datasets if one["flights"]],
         }
     )
 
@@ -81,11 +85,16 @@ def _summarize(season: Season, result: SeasonResult) -> list[str]:
         *(f"{one.flight}: {one.problem}" for one in result.flights if one.problem),
     ]
     lines.append(f"The table is {result.table}; the logs are in {season.state}")
-    if rows := result.collection.rows:
-        counts = f"{pluralize(len(rows), 'flight')}, {_count_points(result)} points"
-        lines.append(f"{season.dataset}: {counts}, {result.collection.crs}")
+    for one in (_describe_dataset(dataset) for dataset in result.collection.datasets if dataset.rows):
+        counts = f"{pluralize(len(one['flights']), 'flight')}, {one['points']} points"
+        lines.append(f"{one['path']}: {counts}, {one['crs']}")
     return lines
 
 
-def _count_points(result: SeasonResult) -> int:
-    return sum(row["points"] for row in result.collection.rows.values())
+def _describe_dataset(dataset: FlightDataset) -> dict[str, Any]:
+    return {
+        "path": dataset.location,
+        "flights": list(dataset.rows),
+        "points": sum(row["points"] for row in dataset.rows.values()),
+        "crs": crs_label(dataset.crs) if dataset.crs else None,
+    }

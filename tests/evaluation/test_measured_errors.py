@@ -159,4 +159,4 @@ def test_a_stored_score_with_draws_shows_only_what_it_measured_and_must_run_agai
     assert list_measured(RunFacts.from_records(records)) == {"shape": 0.24}
     assert "sigmas too small" in list_doubts(RunFacts.from_records(records))
     rows = [row.maps for row in WRONG_RESULTS if row.stage == "score" and row.concerns(RunTraits(records))]
-    assert rows == ["scores against tiles or rasters"]
+    assert rows == ["scores against a terrain model", "scores against tiles or rasters"]

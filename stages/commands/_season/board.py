@@ -55,6 +55,8 @@ class Board:
         self._done += 1
         for note in outcome.unused:
             self._reporter.print_message(f"note: {name}: {note}")
+        for text in outcome.warnings:
+            self._reporter.print_message(f"warning: {name}: {text}")
         state = f"failed: {outcome.problem}" if outcome.exit_code else "done"
         self._reporter.print_message(f"[{self._done}/{self._total}] {name}: {state}")
 

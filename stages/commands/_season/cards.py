@@ -8,14 +8,14 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from pipeline.engine.config import Sections, absolute_paths, load_workflow
+from pipeline.engine.config import load_workflow
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EpiTransferError, UsageError
 from pipeline.engine.progress import list_first, say
 from pipeline.engine.versions import source_digest
 from pipeline.readers._folder_walk import EntryKind, is_hidden, walk_folder
 from pipeline.readers.files import IMAGE_SUFFIXES, as_list, find_files, is_url
-from stages.commands._folder_inputs import SECTION_OF_INPUT, SOURCE_KEYS
+from stages.commands._folder_inputs import SOURCE_KEYS
 from stages.commands._season.layout import Season, write_whole
 from stages.runs.registry import CONFIG_MODELS
 
@@ -35,6 +35,7 @@ class Outcome:
     signature: str = ""
     inputs: dict[str, list[str]] = field(default_factory=dict)  # by the key of a workflow, relative to the card
     unused: list[str] = field(default_factory=list)  # notes on its other files
+    warnings: list[str] = field(default_factory=list)  # of photos and inputs that it does without
 
     @classmethod
     def load(cls, season: Season, name: str) -> Outcome:
@@ -58,6 +59,7 @@ class Card:
     size_bytes: int  # a measure of its work
     signature: str  # of the dates of its files, its settings and the program; it only saves time
     before: Outcome
+    additions: Path | None = None  # a file with settings that it adds to those of the season
 
     @property
     def is_unchanged(self) -> bool:
@@ -83,18 +85,32 @@ def list_names(season: Season) -> list[str]:
 def open_card(season: Season, name: str) -> Card:
     """Reads only the sizes and the dates of its files."""
     own = season.cards / f"{name}.toml"
-    folder = None if own.is_file() else season.cards / name
+    folder = None if own.is_file() and _is_whole_workflow(own) else season.cards / name
     workflow = season.workflow if folder else own
+    additions = own if folder and own.is_file() else None
     stamps = []
     # The flight itself reports what cannot be read.
     with suppress(OSError, EpiTransferError):
-        for file in (workflow, *(_walk(folder) if folder else _list_sources(own))):
+        for file in (workflow, additions or workflow, *(_walk(folder) if folder else _list_sources(own))):
             with suppress(FileNotFoundError):
                 status = file.stat()
                 stamps.append((str(file), status.st_size, status.st_mtime_ns, status.st_ctime_ns))
     signature = digest_json([stamps, season.options.overrides, source_digest()])
     size_bytes = sum(size + _PHOTO_BYTES * file.lower().endswith(IMAGE_SUFFIXES) for file, size, *_ in stamps)
-    return Card(name, workflow, folder, size_bytes, signature, Outcome.load(season, name))
+    return Card(name, workflow, folder, size_bytes, signature, Outcome.load(season, name), additions)
+
+
+def list_card_folders(season: Season) -> list[str]:
+    """Their names."""
+    return sorted(one.name for one in season.cards.iterdir() if one.is_dir() and not is_hidden(one.name))
+
+
+def _is_whole_workflow(file: Path) -> bool:
+    """Whether it names sources. The flight reports a file that cannot be read, or that has no card."""
+    with suppress(EpiTransferError):
+        has_sources = bool(load_workflow(file, CONFIG_MODELS).get("ingest", {}).keys() & SOURCE_KEYS)
+        return has_sources or not file.with_suffix("").is_dir()
+    return True
 
 
 def _walk(folder: Path) -> Iterator[Path]:
@@ -106,18 +122,3 @@ def _list_sources(workflow: Path) -> Iterator[Path]:
     for source in (one for key in SOURCE_KEYS for one in as_list(ingest.get(key))):
         if isinstance(source, str) and not is_url(source):
             yield from map(Path, find_files(source, ("",)))
-
-
-def compose_card_sections(folder: Path, inputs: dict[str, list[str]], typed: Sections) -> Sections:
-    """The settings that name the inputs of a card. Those that are `typed` in the season's workflow come first."""
-    sections: Sections = {"ingest": dict.fromkeys(SOURCE_KEYS)}
-    for key, names in inputs.items():
-        section = SECTION_OF_INPUT[key]
-        rivals = {key, "depth_images"} & typed.get(section, {}).keys() - {*SOURCE_KEYS}
-        if rivals:
-            say(f"note: {list_first(names)} of the card is not used, because the season sets {section}.{min(rivals)}")
-        elif section != "ingest" and "fuse" not in typed:
-            say(f"note: {list_first(names)} of the card is not used, because the season has no [fuse]")
-        else:
-            sections.setdefault(section, {})[key] = names if names[1:] else names[0]
-    return absolute_paths(sections, CONFIG_MODELS, folder)

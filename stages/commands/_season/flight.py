@@ -2,27 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
+from typing import Any
 
 from filelock import FileLock
 
 from pipeline.engine._acceptance import refuse_unaccepted
 from pipeline.engine._workflow_hints import WORKFLOW_FILE
-from pipeline.engine.config import Sections, load_workflow
-from pipeline.engine.errors import EmptyResultError, MissingInformationError
+from pipeline.engine.config import Sections
+from pipeline.engine.errors import EmptyResultError, EpiTransferError, MissingInformationError
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import refuse_unusable
 from pipeline.report.web_list import SITE
-from stages.commands._folder_inputs import find_flight_inputs
-from stages.commands._season.cards import Card, Outcome, compose_card_sections
+from stages.commands._folder_inputs import find_card_inputs
+from stages.commands._season.card_settings import CardSettings
+from stages.commands._season.cards import Card, Outcome
 from stages.commands._season.layout import Season
 from stages.commands._summary import log_reasons, summarize_run
+from stages.commands.export_requests import Export
 from stages.commands.run import accept_finished_run, judge_finished_run, run_workflow
 from stages.commands.sites import write_site
-from stages.runs.registry import CONFIG_MODELS
+
+_Layers = Sequence[tuple[str, Sections]]
 
 
 def map_card(season: Season, card: Card, offered_jobs: Callable[[], int]) -> Outcome:
@@ -31,8 +36,7 @@ def map_card(season: Season, card: Card, offered_jobs: Callable[[], int]) -> Out
         say(f"== {card.name}, {datetime.now(UTC):%Y-%m-%d %H:%M:%S} UTC")
         WORKFLOW_FILE.set(card.workflow)
         outcome = _read_card(card)
-        layers = [("command line", _compose_sections(season, card, outcome)), *season.options.overrides]
-        outcome = replace(outcome, has_map=_run(season, card, layers, offered_jobs))
+        outcome = _map_with_settings(season, card, outcome, offered_jobs)
         if not (outcome.has_map and season.options.has_sites):
             return outcome
         try:
@@ -46,7 +50,7 @@ def map_card(season: Season, card: Card, offered_jobs: Callable[[], int]) -> Out
 def _read_card(card: Card) -> Outcome:
     if card.folder is None:
         return Outcome(signature=card.signature)
-    inputs, unused = (card.before.inputs, card.before.unused) if card.is_unchanged else find_flight_inputs(card.folder)
+    inputs, unused = (card.before.inputs, card.before.unused) if card.is_unchanged else find_card_inputs(card.folder)
     for key, names in inputs.items():
         say(f"{key}: {', '.join(names)}")
     for note in unused:
@@ -54,22 +58,45 @@ def _read_card(card: Card) -> Outcome:
     return Outcome(signature=card.signature, inputs=inputs, unused=unused)
 
 
-def _compose_sections(season: Season, card: Card, found: Outcome) -> Sections:
-    sections: Sections = {"export": {"folder": str(season.deliveries / card.name)}}
+def _map_with_settings(season: Season, card: Card, found: Outcome, offered_jobs: Callable[[], int]) -> Outcome:
+    run = partial(_run_workflow, season, card, offered_jobs)
     if card.folder is None:
-        return sections
-    return sections | compose_card_sections(card.folder, found.inputs, load_workflow(card.workflow, CONFIG_MODELS))
-
-
-def _run(season: Season, card: Card, layers: list[tuple[str, Sections]], offered_jobs: Callable[[], int]) -> bool:
-    """Whether the workflow has led to a map."""
-    options = season.options
+        return replace(found, has_map=_judge(season, card, *run(season.options.overrides)))
+    settings = CardSettings(season, card, card.folder, found.inputs)
     folder = RunFolder(season.runs / card.name)
-    records, exports = run_workflow(
-        folder, card.workflow, {}, layers, lidar=options.lidar, dense=options.dense, first=options.first,
-        last=options.last, jobs=offered_jobs(), scheduler=options.scheduler, strict=True, reference=options.reference,
-        offered_jobs=offered_jobs,
+    if settings.has_shared_inputs:
+        if not (card.is_unchanged and folder.output_path("frames").exists()):
+            run(settings.list_layers(), only_ingest=True)
+        settings.place(folder)
+    while True:
+        warnings = list(settings.list_warnings())
+        for text in warnings:
+            say(f"warning: {text}")
+        try:
+            return replace(found, has_map=_judge(season, card, *run(settings.list_layers())), warnings=warnings)
+        except EpiTransferError as error:
+            # Tiles may lie beside a map and not under it. Only the stages can tell.
+            if not settings.give_up_input(error.code):
+                raise
+            say(f"note: {error.message}")
+
+
+def _run_workflow(
+    season: Season, card: Card, offered_jobs: Callable[[], int], layers: _Layers, *, only_ingest: bool = False
+) -> tuple[dict[str, Any], list[Export]]:
+    options = season.options
+    first, last = (None, "ingest") if only_ingest else (options.first, options.last)
+    deliveries: Sections = {"export": {"folder": str(season.deliveries / card.name)}}
+    return run_workflow(
+        RunFolder(season.runs / card.name), card.workflow, {}, [("command line", deliveries), *layers],
+        lidar=options.lidar, dense=options.dense, first=first, last=last, jobs=offered_jobs(),
+        scheduler=options.scheduler, strict=True, reference=options.reference, offered_jobs=offered_jobs,
     )  # fmt: skip
+
+
+def _judge(season: Season, card: Card, records: dict[str, Any], exports: Sequence[Export]) -> bool:
+    """Whether the workflow has led to a map; raises the errors of `run --strict`."""
+    folder = RunFolder(season.runs / card.name)
     for export in exports:
         say(f"{export.path}: {export.summary}")
     judgement = judge_finished_run(folder, records)

@@ -17,7 +17,7 @@ from pipeline.engine.storage import move
 
 @dataclass(frozen=True, slots=True)
 class SeasonOptions:
-    """Those of `epitransfer season`; the last five are those of `run`."""
+    """Those of `epitransfer season`. From `dense` to `reference`, they are those of `run`."""
 
     flight: str | None = None  # the only card to map
     dataset: str | None = None  # a path or a URL
@@ -29,6 +29,8 @@ class SeasonOptions:
     last: str | None = None
     lidar: str | None = None
     reference: str | None = None
+    crs: str | None = None  # of a new dataset
+    is_plain: bool = False  # likewise
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +73,14 @@ class Season:
     def locate_log(self, name: str) -> Path:
         """The messages of all calls on a flight."""
         return self.state / f"{name}.log"
+
+    def locate_inputs(self, name: str) -> Path:
+        """A folder for what is known of the photos of a card, and for its rows of the season's lists."""
+        return self.state / "inputs" / name
+
+    def shorten(self, location: str) -> str:
+        """A path within the season without its folder; any other place as it is."""
+        return location.removeprefix(f"{self.root}{os.sep}")
 
     def write_first_workflow(self) -> None:
         """Writes `season.toml`, unless it is there."""

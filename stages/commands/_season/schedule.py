@@ -20,6 +20,8 @@ from stages.commands._season.processes import Call
 from stages.commands.app import environment_error
 
 _TICK_S = 0.5
+# Beside its processes, for each byte of a card's work. The peaks in docs/results/speed.md stay below that.
+_MEMORY_PER_BYTE = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +42,11 @@ class _Running:
 def count_work(card: Card) -> int:
     """In bytes; hardly any for a flight that seems up to date."""
     return 1 if card.is_unchanged else 1 + card.size_bytes
+
+
+def estimate_memory_bytes(card: Card, jobs: int) -> int:
+    """The peak of a flight with so many processes. It starts small, so what it uses says little."""
+    return jobs * BYTES_PER_JOB + int(_MEMORY_PER_BYTE * count_work(card))
 
 
 def choose_share(work: int, other_work: int, jobs: int, free: int) -> int:
@@ -82,14 +89,29 @@ class Schedule:
         free = self._jobs - sum(one.call.jobs for one in self._running)
         if not (free and self._running):
             return free
-        used = sum(max(one.call.jobs * BYTES_PER_JOB, one.call.measure_memory_bytes()) for one in self._running)
-        return max(0, min(free, (self._memory_bytes - used) // BYTES_PER_JOB))
+        return max(0, min(free, self._measure_free_bytes() // BYTES_PER_JOB))
+
+    def _measure_free_bytes(self) -> int:
+        return self._memory_bytes - sum(
+            max(estimate_memory_bytes(one.card, one.call.jobs), one.call.measure_memory_bytes())
+            for one in self._running
+        )
+
+    def _take_next_card(self) -> tuple[Card, int] | None:
+        """The largest that fits into the memory, with the processes that fit beside it. By itself, any card starts."""
+        free_bytes = self._measure_free_bytes()
+        for card in self._waiting:
+            jobs = (free_bytes - estimate_memory_bytes(card, 0)) // BYTES_PER_JOB
+            if jobs > 0 or not self._running:
+                self._waiting.remove(card)
+                return card, max(jobs, 1)
+        return None
 
     def _start_flights(self, board: Board) -> None:
-        while self._waiting and (free := self._free_jobs):
-            card = self._waiting.popleft()
+        while self._waiting and (free := self._free_jobs) and (taken := self._take_next_card()):
+            card, fitting = taken
             others = [*self._waiting, *(one.card for one in self._running)]
-            share = choose_share(count_work(card), sum(map(count_work, others)), self._jobs, free)
+            share = choose_share(count_work(card), sum(map(count_work, others)), self._jobs, min(free, fitting))
             try:
                 call = Call(
                     partial(map_card, self._season, card),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -12,21 +12,31 @@ from pathlib import Path
 
 from filelock import FileLock
 
+from pipeline.engine._locks import check_locks
 from pipeline.engine.config import Configuration, Sections, load_workflow
-from pipeline.engine.errors import EpiTransferError, MissingDependencyError, TooManyFailuresError, run_checks
+from pipeline.engine.errors import (
+    EpiTransferError,
+    MissingDependencyError,
+    TooManyFailuresError,
+    UsageError,
+    run_checks,
+)
 from pipeline.engine.executors import DaskExecutor, import_quickly
 from pipeline.engine.extras import EXTRAS, install_command
+from pipeline.engine.output_folder import OutputFolder
 from pipeline.engine.progress import list_first, pluralize, say
 from pipeline.engine.run_folder import RunFolder
+from pipeline.exports.flight_dataset import FlightDataset
 from pipeline.report.web_list import write_list
 from stages.commands._folder_inputs import SOURCE_KEYS
+from stages.commands._run_points import check_dataset
 from stages.commands._season.board import Board
-from stages.commands._season.cards import Card, Outcome, list_names, open_card
-from stages.commands._season.dataset import Collection, check_place, update_dataset
+from stages.commands._season.cards import Card, list_names, open_card
+from stages.commands._season.collection import Collection, collect_cards
 from stages.commands._season.layout import Season
 from stages.commands._season.processes import Call
 from stages.commands._season.schedule import Schedule
-from stages.commands._season.table import SeasonFlight, list_flights, write_table
+from stages.commands._season.table import SeasonFlight, list_deliveries, list_flights, write_table
 from stages.commands.export import check_export_formats
 from stages.commands.export_requests import check_destination
 from stages.commands.workers import load_kernels
@@ -59,17 +69,18 @@ def map_season(season: Season, jobs: int) -> SeasonResult:
     season.write_first_workflow()
     cards = [open_card(season, name) for name in names if season.options.flight in (None, name)]
     season.state.mkdir(parents=True, exist_ok=True)
+    check_locks(season.runs / ".flights.lock")
     stages = _check_before_flights(season, cards)
     _prepare_flights(stages, jobs)
     with Board(len(cards)) as board:
         outcomes = Schedule(season, cards, jobs).run(board)
     # Another call may end at the same time.
     with FileLock(season.runs / ".flights.lock", fallback_to_soft=False):
-        collection = _collect(season, outcomes, names)
+        collection = collect_cards(season, sorted(name for name, one in outcomes.items() if one.has_map), names)
         flights = list_flights(season, names, outcomes, collection)
         table = write_table(season, flights)
-        if season.options.has_sites:
-            write_list(season.deliveries)
+        if season.options.has_sites or (season.deliveries / "index.html").exists():
+            write_list(season.deliveries, list_deliveries(flights))
     failed = sorted({*collection.refused, *(name for name, outcome in outcomes.items() if outcome.exit_code)})
     return SeasonResult(flights, table, collection, failed)
 
@@ -106,14 +117,31 @@ def _check_season(season: Season, cards: Sequence[Card], _: Callable[[], int]) -
     for card in cards:
         # A workflow of one card stops only that flight.
         with suppress(EpiTransferError):
-            stages.update(() if card.folder else load_workflow(card.workflow, CONFIG_MODELS))
+            stages.update(_read_own_stages(season, card))
     return stages | ({"dense"} if season.options.dense else set())
+
+
+def _read_own_stages(season: Season, card: Card) -> set[str]:
+    """Those that the file of a card names. Warns if it has a whole workflow that drops the limits of the season."""
+    if card.folder:
+        return {*load_workflow(card.additions, CONFIG_MODELS)} if card.additions else set()
+    own = load_workflow(card.workflow, CONFIG_MODELS)
+    if "accept" not in own and "accept" in load_workflow(season.workflow, CONFIG_MODELS):
+        say(
+            f"warning: {card.name} is not held to [accept] of the season: {card.workflow.name} names its sources, and "
+            "so is a whole workflow. Copy the section into it; or remove the sources, and it adds to season.toml"
+        )
+    return {*own}
 
 
 def _check_workflow(season: Season) -> Configuration:
     options = season.options
-    typed = load_workflow(season.workflow, CONFIG_MODELS).get("ingest", {})
-    if ignored := [f"ingest.{key}" for key in SOURCE_KEYS if key in typed]:
+    if not (typed := load_workflow(season.workflow, CONFIG_MODELS)):
+        raise UsageError(
+            "E-SEASON-03", "the workflow of the season is empty", where=str(season.workflow),
+            hint="delete it, and the same command writes the usual one",
+        )  # fmt: skip
+    if ignored := [f"ingest.{key}" for key in SOURCE_KEYS if key in typed.get("ingest", {})]:
         say(f"warning: {', '.join(ignored)} in {season.workflow.name} is not used: each card has its own")
     of_a_card: Sections = {"ingest": {**dict.fromkeys(SOURCE_KEYS), "photos": str(season.cards)}}
     dense: Sections = {"dense": {}} if options.dense else {}
@@ -129,7 +157,9 @@ def _check_workflow(season: Season) -> Configuration:
 def _check_dataset(season: Season) -> None:
     if "://" not in season.dataset:
         check_destination(season.state, Path(season.dataset) / "points")
-    check_place(season)
+    folder = OutputFolder(season.dataset)
+    with folder.open_scratch() as scratch:
+        check_dataset(FlightDataset(folder, scratch), "points", season.options.crs, is_plain=season.options.is_plain)
 
 
 def _check_sites(season: Season) -> None:
@@ -151,12 +181,3 @@ def _prepare_flights(sections: set[str], jobs: int) -> None:
     load_kernels(stages, jobs)
     for module in ("stages.commands.export_products", *(f"stages.{name}" for name in stages)):
         import_quickly(module)
-
-
-def _collect(season: Season, outcomes: Mapping[str, Outcome], cards: Sequence[str]) -> Collection:
-    """A dataset that fails must not cost the table."""
-    mapped = [name for name, outcome in outcomes.items() if outcome.has_map]
-    try:
-        return update_dataset(season, sorted(mapped), cards)
-    except EpiTransferError as error:
-        return Collection(refused=dict.fromkeys(mapped, error))

@@ -18,15 +18,18 @@ from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.storage import move
 from pipeline.engine.terminal import align_columns
+from pipeline.engine.verdict import Verdict
 from pipeline.points.geoparquet import PointDataset
 from pipeline.report.accuracy_statement import describe_accuracy
+from pipeline.report.web_list import Delivery
 from stages.commands._season.cards import Outcome
-from stages.commands._season.dataset import Collection
+from stages.commands._season.collection import Collection
 from stages.commands._season.layout import Season, write_whole
 from stages.commands._season.schedule import describe_problem
 from stages.runs.results import judge_for_export
 
 GONE = "card is gone"
+_FAILED = "failed with exit code"
 _FORMULA_SIGNS = ("=", "+", "-", "@")
 
 
@@ -47,6 +50,7 @@ class SeasonFlight:
     horizontal_m: float | None = None  # these three: the errors of its assessment
     vertical_m: float | None = None
     within_m: float | None = None
+    dataset: str | None = None  # the folder or the URL of the one that has its points
 
 
 def list_flights(
@@ -60,20 +64,24 @@ def list_flights(
 def _describe_card(season: Season, name: str, outcome: Outcome | None, collection: Collection) -> SeasonFlight:
     flight = _describe_run(season, name, _describe_deliverables(season, name, outcome))
     problem = (outcome or Outcome.load(season, name)).problem
-    if original := collection.copies.get(name):
+    rows = collection.list_rows()
+    homes = [dataset for dataset, row in rows if row["flight_id"] == flight.flight_id]
+    original, error = collection.copies.get(name), collection.refused.get(name)
+    if original:
         problem = f"It is the same flight as {original}, and the dataset has only that one."
-    elif error := collection.refused.get(name):
-        problem = f"It is not in the dataset. {describe_problem(error)}"
-    elif problem and any(row["name"] == name for row in collection.rows.values()):
-        problem = f"The dataset keeps its earlier points. {problem}"
-    return replace(flight, problem=problem)
+    elif error:
+        problem = f"The dataset is not up to date with it. {describe_problem(error)}"
+    if problem and not original:
+        homes = [dataset for dataset, row in rows if row["name"] == name]
+        problem = f"The dataset keeps its earlier points. {problem}" if homes and not error else problem
+    return replace(flight, problem=problem, dataset=season.shorten(homes[0].location) if homes else None)
 
 
 def _describe_deliverables(season: Season, name: str, outcome: Outcome | None) -> str:
     if outcome is None:
         return "not checked"
     if outcome.exit_code:
-        return f"failed with exit code {outcome.exit_code}"
+        return f"{_FAILED} {outcome.exit_code}"
     if not (season.deliveries / name).is_dir():
         return "not asked for"
     return "up to date without a site" if outcome.lacks_site else "up to date"
@@ -108,17 +116,33 @@ def _list_gone(season: Season, present: Sequence[SeasonFlight], collection: Coll
     cards = {flight.flight for flight in present}
     failed = {flight.flight for flight in present if flight.problem or flight.deliverables == "not checked"}
     ids = {flight.flight_id for flight in present}
-    gone = {key: row for key, row in collection.rows.items() if key not in ids and row["name"] not in failed}
+    gone = [one for one in collection.list_rows() if one[1]["flight_id"] not in ids and one[1]["name"] not in failed]
     others = [run.name for run in season.runs.iterdir() if run.name not in cards and not run.name.startswith(".")]
     runs = {flight.flight_id: flight for flight in (_describe_run(season, name, GONE) for name in sorted(others))}
-    for flight_id, row in gone.items():
-        yield runs.get(flight_id) or SeasonFlight(
-            row["name"] or flight_id, GONE, row["verdict"], flight_id=flight_id, accepted=row["accepted"],
-            points=row["points"], horizontal_m=row["horizontal_error_m"], vertical_m=row["vertical_error_m"],
-            within_m=row["within_error_m"],
+    for dataset, row in gone:
+        # Its card may hold a later flight now.
+        name = row["flight_id"] if row["name"] in {None, *cards} else row["name"]
+        flight = runs.get(row["flight_id"]) or SeasonFlight(
+            name, GONE, row["verdict"], flight_id=row["flight_id"], accepted=row["accepted"], points=row["points"],
+            horizontal_m=row["horizontal_error_m"], vertical_m=row["vertical_error_m"], within_m=row["within_error_m"],
         )  # fmt: skip
+        yield replace(flight, dataset=season.shorten(dataset.location))
     if spare := [name for name in sorted(others) if season.locate_log(name).exists()]:
         say(f"note: no card has these names; their runs and deliveries stay until you delete them: {', '.join(spare)}")
+
+
+def list_deliveries(flights: Sequence[SeasonFlight]) -> dict[str, Delivery]:
+    """What the page of the deliveries must say of each flight, by its name."""
+
+    def explain_refusal(flight: SeasonFlight) -> str:
+        if flight.accepted is False:
+            return "Not accepted"
+        if flight.verdict == Verdict.UNUSABLE:
+            return "The map is unusable"
+        return "The flight has failed" if flight.deliverables.startswith(_FAILED) else ""
+
+    # A path may give away more than the readers of that page should know.
+    return {one.flight: Delivery(Path(one.dataset or "").name, explain_refusal(one)) for one in flights}
 
 
 def write_table(season: Season, flights: Sequence[SeasonFlight]) -> Path:

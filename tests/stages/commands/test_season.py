@@ -1,15 +1,18 @@
 """`season`: from cards to deliveries, one dataset and its table, whatever happens meanwhile."""
 
-import csv
+import errno
 import json
 import os
 import random
+import re
 import shutil
 import signal
 import subprocess
 import sys
 import time
 from contextlib import suppress
+from pathlib import Path
+from unittest import mock
 
 import epitransfer as package
 import pandas as pd
@@ -18,15 +21,17 @@ import pyarrow.parquet as pq
 import pytest
 
 from pipeline.engine.extras import EXTRAS, Extra
+from pipeline.report.web_list import write_list
 from stages.commands._season import steps
 from stages.commands._season.layout import Season, SeasonOptions
-from stages.commands._season.table import SeasonFlight, write_table
+from stages.commands._season.table import SeasonFlight, list_deliveries, write_table
 from tests.support.files.recordings import record_flight
 from tests.support.files.simulated_bags import write_ros2
 from tests.support.files.simulated_ulog import encode_ulog
-from tests.support.flights import PROGRAM, SMALL, epitransfer, epitransfer_process, tree
+from tests.support.flights import PROGRAM, SMALL, epitransfer, tree
+from tests.support.season_cards import STAGES, list_held, map_season, read_rows
 
-STAGES = "[ingest]\n[pair]\n[match]\n[refine]\n[depth]\n[fuse]\n"
+PROJECT = Path(__file__).parents[3]
 WORKFLOW = STAGES + '[export]\nfiles = [{ to = "points.parquet" }, { to = "points.laz" }]\n'
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="signals, and processes that start as copies")
 
@@ -36,15 +41,6 @@ def write_card(folder, photos, mark, count=None):
     folder.mkdir(parents=True, exist_ok=True)
     for photo in sorted(photos.iterdir())[:count]:
         (folder / photo.name).write_bytes(photo.read_bytes() + mark.encode())
-
-
-def map_season(folder, *more):
-    return epitransfer_process("season", folder, "--no-sites", "--jobs", 2, *more, timeout_s=600.0)
-
-
-def read_rows(folder):
-    with (folder / "flights.csv").open(encoding="utf-8") as table:
-        return {row["flight"]: row for row in csv.DictReader(table)}
 
 
 def read_points(folder):
@@ -82,15 +78,12 @@ def test_six_cards_of_all_kinds(small_flight, tmp_path):
     assert "no photos" in (tmp_path / "runs/.season/empty.log").read_text("utf-8")
     assert [one["flight"] for one in json.loads(done.stdout)["flights"]] == list(rows)
 
-    joined = pd.read_csv(tmp_path / "flights.csv").merge(
-        pd.read_parquet(tmp_path / "dataset/flights.parquet"), on="flight_id"
-    )
-    assert {*joined.name} >= {"bin", "ulog"}
+    joined = pd.read_csv(tmp_path / "flights.csv").merge(pd.DataFrame(list_held(tmp_path)), on=["flight_id", "dataset"])
+    assert {*joined.name} == rows.keys() - failed
     assert [*joined.name] == [*joined.flight]
     assert [*joined.points_x] == [*joined.points_y]
     assert [*joined.horizontal_m] == pytest.approx([*joined.horizontal_error_m])
     for name in rows.keys() - failed:
-        assert name in {*joined.name} or "not in the dataset" in rows[name]["problem"]
         alone = shutil.copytree(cards / name, tmp_path / "alone" / name)
         assert epitransfer("init", alone).returncode == 0
         workflow = (alone / "flight.toml").read_text("utf-8").replace("[report]", WORKFLOW.removeprefix(STAGES))
@@ -215,6 +208,7 @@ def test_flights_share_a_dask_cluster(small_flight, tmp_path):
     ("workflow", "options", "words"),
     [
         (WORKFLOW + "[accept]\nwithin = 1", {}, "within_m"),
+        ("# [accept]", {}, "is empty"),
         (WORKFLOW.replace(".laz", ".lazy"), {}, ".lazy"),
         (WORKFLOW.replace("[match]", ""), {}, "[match]"),
         (WORKFLOW, {"dataset": "ftp://a/b"}, "cannot write to this URL"),
@@ -241,3 +235,28 @@ def test_only_its_own_table_is_replaced(tmp_path):
     table.write_text(changed := f"{table.read_text()}a remark")
     assert write_table(season, []).name == "flights-3.csv"
     assert [(tmp_path / "flights.csv").read_text(), table.read_text()] == ["logbook", changed]
+
+
+@on_linux
+@pytest.mark.parametrize("code", [errno.ENOLCK, errno.ENOSYS])
+def test_a_disk_without_locks_is_named(tmp_path, monkeypatch, code):
+    (tmp_path / "cards/a").mkdir(parents=True)
+    monkeypatch.setattr("fcntl.flock", mock.Mock(side_effect=OSError(code, os.strerror(code))))
+    for words in (
+        ("season", tmp_path),
+        ("configure", tmp_path / "run", "--workflow", PROJECT / "workflows/paper.toml"),
+    ):
+        assert "cannot lock files" in epitransfer(*words).stderr
+
+
+def test_the_list_of_deliveries_names_each_refusal(tmp_path):
+    flights = [
+        SeasonFlight("may", "failed with exit code 8", "good", accepted=False),
+        SeasonFlight("june", "failed with exit code 3"),
+        SeasonFlight("july", "up to date", "good"),
+    ]
+    page = write_list(tmp_path, list_deliveries(flights)).read_text("utf-8")
+    assert re.findall(r"<bdi>(.*?)<.*\n.*>(.*?)\.</b>", page) == [
+        ("may", "Not accepted"),
+        ("june", "The flight has failed"),
+    ]

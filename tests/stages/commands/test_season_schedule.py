@@ -88,6 +88,13 @@ def test_no_flight_starts_without_memory(play):
     assert (max(map(len, machine.loads)), len(outcomes)) == (2, 6)
 
 
+def test_large_flights_that_start_small_do_not_start_together(play, monkeypatch):
+    monkeypatch.setattr(schedule, "_MEMORY_PER_BYTE", GIB / 10)
+    machine, _ = play({"a": 30, "b": 29, "small": 4}, 4, memory_bytes=6 * GIB)
+    assert [name for name, _ in machine.starts] == ["a", "small", "b"]
+    assert max(map(len, machine.loads)) == 2
+
+
 def test_a_flight_waits_if_the_system_allows_no_further_process(play):
     _, outcomes = play(dict.fromkeys("abc", 9), 3, most_processes=1)
     assert [one.exit_code for one in outcomes.values()] == [0, 0, 0]

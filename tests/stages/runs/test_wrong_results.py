@@ -28,7 +28,11 @@ def archives(tmp_path):
     return tmp_path
 
 
-NOT_PURELY_MEASURED = {"scores against tiles or rasters", "reports with score.control_points"}
+SCORED_BY_SURVEY = {
+    "scores against a terrain model",
+    "scores against tiles or rasters",
+    "reports with score.control_points",
+}
 MISPLACED = "scores against tiles that are noisy, misplaced, or of several surveys"
 
 
@@ -149,7 +153,7 @@ def test_the_oldest_stage_dates_a_run(small_run, tmp_path):
     advice = advise(run)
     assert (advice["made_by"], list_maps(run), advice["exports"]) == (
         "0.2.0 (e237652)",
-        {"scores against LiDAR", "scores against airborne LiDAR", MISPLACED, *NOT_PURELY_MEASURED},
+        {"scores against LiDAR", "scores against airborne LiDAR", MISPLACED, *SCORED_BY_SURVEY},
         [],
     )
 
@@ -159,5 +163,5 @@ def test_an_earlier_score_of_a_high_flight_must_run_again(small_run, tmp_path, d
     run = copied(small_run, tmp_path / "run")
     as_release(run, "0.3.0", {"score.max_range_m": 100.0})
     change_manifest(run, lambda manifest: manifest["stages"]["depth"]["facts"].update(distance_m=distance_m))
-    reasons = [one for one in advise(run)["reasons"] if one["maps"] not in NOT_PURELY_MEASURED]
+    reasons = [one for one in advise(run)["reasons"] if one["maps"] not in SCORED_BY_SURVEY]
     assert reasons[0]["applies"] == answer

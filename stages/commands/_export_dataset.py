@@ -1,0 +1,111 @@
+"""`epitransfer export DATASET`: cuts one file of points out of many flights."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import shapely
+
+from pipeline.engine.errors import UsageError
+from pipeline.engine.export_settings import Product
+from pipeline.engine.facts import require
+from pipeline.engine.output_folder import OutputFolder
+from pipeline.engine.progress import list_first, pluralize, say
+from pipeline.engine.verdict import Verdict
+from pipeline.exports.files import new_file, refuse_existing
+from pipeline.exports.flight_dataset import FlightDataset
+from pipeline.exports.formats import FormatKind
+from pipeline.geodesy.crs import crs_height_datum
+from pipeline.geodesy.vertical_datums import UNCONVERTIBLE
+from pipeline.measuring.areas import place_area
+from pipeline.points.geoparquet import PointDataset
+from pipeline.points.reprojection import convert_points
+from pipeline.points.selection import empty_area_error, select_area, select_quality
+from schemas.points import BBOX, GEOMETRY
+from stages.commands.export_requests import Export, ExportRequest
+
+_Row = Mapping[str, Any]
+
+
+def export_dataset(folder: Path, request: ExportRequest, flights: Sequence[str], *, overwrite: bool) -> Export:
+    """Opens only the files of the flights that are asked for and touch the area. Without `flights`, all count."""
+    _check_request(folder, request)
+    refuse_existing(request.to, overwrite=overwrite)
+    dataset = FlightDataset(OutputFolder(folder))
+    rows = _select_flights(dataset, flights, folder)
+    area = place_area(request.area, require(dataset.crs), _join_bounds(rows)) if request.area else None
+    if area is not None and not (rows := [row for row in rows if area.intersects(_read_footprint(row))]):
+        raise empty_area_error("no flight has points there")
+
+    points = PointDataset(folder, files=[folder / row["file"] for row in rows])
+    if len(rows) > 1:
+        # The settings and the datum of one flight are not those of the file.
+        points.label = None
+    points = select_quality(select_area(points, area), request.max_quality)
+    rows = [row for row in rows if folder / row["file"] in points.files]
+    _warn_of_flights(rows, crs_height_datum(points.crs))
+    if request.crs:
+        points, messages = convert_points(points, request.crs, None, {})
+        for message in messages:
+            say(message)
+
+    options = {"plain": True} if request.plain else {}
+    request.to.parent.mkdir(parents=True, exist_ok=True)
+    with new_file(request.to, points.crs, overwrite=overwrite, export_format=request.format) as path:
+        request.format.write(points, path, verdict=None, **options)
+    summary = f"{points.rows} points of {pluralize(len(rows), 'flight')}: {list_first([*map(_name_flight, rows)])}"
+    return Export(request.to, Product(rows[0]["product"]), summary)
+
+
+def _check_request(folder: Path, request: ExportRequest) -> None:
+    if request.format.kind is not FormatKind.POINTS or request.product is Product.TERRAIN or request.classes:
+        raise UsageError(
+            "E-EXPORT-11", "a dataset has only points, without classes", where=str(folder),
+            expected="a format of points, such as .laz, .gpkg or .csv", hint="export other products from the run",
+        )  # fmt: skip
+    target, root = request.to.resolve(), folder.resolve()
+    if target.is_relative_to(root / "points") or target == root / "flights.parquet":
+        raise UsageError(
+            "E-EXPORT-06", "cannot export into the files of the dataset", where=str(request.to),
+            hint=f"--to {root.parent / target.name}",
+        )  # fmt: skip
+    request.format.check_installed()
+
+
+def _select_flights(dataset: FlightDataset, wanted: Sequence[str], folder: Path) -> list[_Row]:
+    """By their ids, or by the names of their cards."""
+    rows = list(dataset.rows.values())
+    known = {name for row in rows for name in (row["flight_id"], row["name"])}
+    if (unknown := [name for name in wanted if name not in known]) or not rows:
+        raise UsageError(
+            "E-EXPORT-11", "the dataset has no such flight", where=str(folder), found=list_first(unknown),
+            expected=list_first([*map(_name_flight, rows)]),
+            hint="in a season, the column `dataset` of flights.csv names the dataset of each flight",
+        )  # fmt: skip
+    return [row for row in rows if not wanted or {row["flight_id"], row["name"]} & {*wanted}]
+
+
+def _name_flight(row: _Row) -> str:
+    return str(row["name"] or row["flight_id"])
+
+
+def _join_bounds(rows: Sequence[_Row]) -> list[float]:
+    bounds = np.array([[row[side.name] for side in BBOX] for row in rows])
+    return [*bounds[:, :3].min(axis=0), *bounds[:, 3:].max(axis=0)]
+
+
+def _read_footprint(row: _Row) -> shapely.Geometry:
+    """Earlier versions stored only the bounds."""
+    if row[GEOMETRY]:
+        return shapely.from_wkb(row[GEOMETRY])
+    return shapely.box(row["xmin"], row["ymin"], row["xmax"], row["ymax"])
+
+
+def _warn_of_flights(rows: Sequence[_Row], heights: str) -> None:
+    if doubtful := [f"{_name_flight(row)} ({row['verdict']})" for row in rows if row["verdict"] != Verdict.GOOD]:
+        say(f"warning: the verdict of some flights is not good: {list_first(doubtful)}")
+    if len(rows) > 1 and heights in UNCONVERTIBLE:
+        say("warning: these flights have no height datum, so each has its own zero of z")

@@ -1,0 +1,107 @@
+"""A mapping team cuts files out of a dataset, and opens it with its own programs."""
+
+import json
+import shutil
+from urllib.parse import unquote
+
+import duckdb
+import geopandas
+import laspy
+import numpy as np
+import pandas as pd
+import pyarrow.dataset as ds
+import pyogrio
+import pytest
+import shapely
+from pyproj import Transformer
+
+from tests.support.flights import epitransfer
+from tests.support.renamed_runs import copy_as_flight
+from tests.support.web_page import write_outline
+
+pytestmark = pytest.mark.costly
+IDS = ("007", "_a=b c")
+
+
+@pytest.fixture(scope="module")
+def datasets(small_run, build_once):
+    def build(folder):
+        runs = [copy_as_flight(small_run, folder / str(number), name) for number, name in enumerate(IDS)]
+        for name, options in (("usual", ()), ("plain", ("--plain",))):
+            # The second command keeps the layout.
+            assert epitransfer("collect", runs[0], "--to", folder / name, *options).returncode == 0
+            assert epitransfer("collect", runs[1], "--to", folder / name).returncode == 0
+
+    return build_once("datasets of both layouts", build)
+
+
+@pytest.fixture(scope="module")
+def points(datasets):
+    return pd.read_parquet(datasets / "0/points")
+
+
+def export(dataset, to, *more):
+    done = epitransfer("export", dataset, "--to", to, *more)
+    assert done.returncode == 0, done.stderr
+    return to
+
+
+def test_a_plain_dataset_opens_as_gdal_and_dask_open_it(datasets, points):
+    folder, expected = datasets / "plain/points", dict.fromkeys(IDS, len(points))
+    assert [file.is_file() for file in folder.iterdir()] == [True, True]
+    tables = (
+        ds.dataset(folder, partitioning="hive").to_table().to_pandas(),
+        pd.read_parquet(folder),
+        duckdb.read_parquet(f"{folder}/*.parquet").select("flight_id").df(),
+    )
+    assert all(table.flight_id.value_counts().to_dict() == expected for table in tables)
+    for item in (datasets / "plain/items").iterdir():
+        (asset,) = json.loads(item.read_text())["assets"].values()
+        assert (item.parent / unquote(asset["href"])).is_file()
+
+
+def test_a_footprint_holds_the_points_and_little_else(datasets, points):
+    flights = geopandas.read_parquet(datasets / "usual/flights.parquet")
+    assert flights.crs == geopandas.read_parquet(datasets / "0/points").crs
+    footprint = flights.geometry[0]
+    assert footprint.is_valid
+    assert shapely.intersects_xy(footprint.buffer(1e-6), points.x, points.y).all()
+    assert footprint.area < shapely.multipoints(points[["x", "y"]]).convex_hull.area
+
+
+@pytest.mark.parametrize("layout", ["usual", "plain"])
+def test_a_cut_has_the_points_of_its_area_flights_and_quality(datasets, points, tmp_path, layout):
+    circle = shapely.Point(points[["x", "y"]].median()).buffer(12.0)
+    area = write_outline(tmp_path / "site.geojson", circle)
+    inside = points[shapely.intersects_xy(circle, points.x, points.y) & (points.quality <= 2)]
+    options = "--area", area, "--max-quality", 2
+
+    cloud = laspy.read(export(datasets / layout, tmp_path / "both.laz", *options))
+    assert np.sort(cloud.z) == pytest.approx(np.sort([*inside.z, *inside.z]), abs=0.001)
+    table = pd.read_csv(export(datasets / layout, tmp_path / "one.csv", *options, "--flight", IDS[1]))
+    assert table.flight_id.value_counts().to_dict() == {IDS[1]: len(inside)}
+    export(datasets / layout, tmp_path / "all.gpkg", *options, "--crs", "EPSG:32618")
+    layer = pyogrio.read_dataframe(tmp_path / "all.gpkg", layer="points")
+    expected = Transformer.from_crs(32617, 32618, always_xy=True).transform(inside.x, inside.y)[0]
+    assert np.sort(layer[layer.flight_id == IDS[0]].x) == pytest.approx(np.sort(expected), abs=0.001)
+
+
+def test_a_cut_opens_no_file_of_another_flight(datasets, tmp_path):
+    dataset = shutil.copytree(datasets / "plain", tmp_path / "dataset")
+    other = dataset / "points/007.parquet"
+    other.write_bytes(bytes(other.stat().st_size))
+    export(dataset, tmp_path / "one.laz", "--flight", IDS[1])
+    assert epitransfer("export", dataset, "--to", tmp_path / "all.laz").returncode == 3
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        (("--to", "a.laz", "--flight", "8"), "007"),
+        (("--to", "a.tif"), "only points"),
+        (("--to", "a.laz", "--classes", "2"), "without classes"),
+    ],
+)
+def test_what_a_dataset_lacks_is_named(datasets, tmp_path, words, said):
+    done = epitransfer("export", datasets / "usual", *words, cwd=tmp_path)
+    assert (done.returncode, said in done.stderr, list(tmp_path.iterdir())) == (2, True, [])

@@ -1,0 +1,51 @@
+"""Cards of any day and of two sites, from the photos of one small flight; and what a season has made of them."""
+
+import csv
+import struct
+
+import pyarrow.parquet as pq
+
+from tests.support.flights import epitransfer_process
+
+STAGES = "[ingest]\n[pair]\n[match]\n[refine]\n[depth]\n[fuse]\n"
+# By the degrees west of each site, its UTM zone. Their coordinates in these zones are the same.
+ZONES = {78: 32617, 18: 32627}
+
+
+def write_flight(folder, photos, *, month=6, west_deg=78, count=4):
+    """The names of the files are the same for each flight."""
+    folder.mkdir(parents=True, exist_ok=True)
+    for photo in sorted(photos.iterdir())[:count]:
+        content = photo.read_bytes().replace(b"2024:06:01", b"2024:%02d:01" % month)
+        content = content.replace(b'Longitude="-78.', b'Longitude="-%d.' % west_deg)
+        for order in "<>":
+            content = content.replace(
+                struct.pack(f"{order}4I", 78, 1, 18, 1), struct.pack(f"{order}4I", west_deg, 1, 18, 1)
+            )
+            content = content.replace(
+                struct.pack(f"{order}4I", 78, 1, 17, 1), struct.pack(f"{order}4I", west_deg, 1, 17, 1)
+            )
+        (folder / photo.name).write_bytes(content)
+
+
+def list_control_rows(flight, folder=""):
+    """Those of the small flight, for its photos in a folder."""
+    rows = (flight / "gcp_list.txt").read_text("utf-8").splitlines()[1:]
+    return [row.replace("DJI_", f"{folder}DJI_") for row in rows]
+
+
+def map_season(folder, *more):
+    return epitransfer_process("season", folder, "--no-sites", "--jobs", 2, *more, timeout_s=600.0)
+
+
+def read_rows(folder):
+    with (folder / "flights.csv").open(encoding="utf-8") as table:
+        return {row["flight"]: row for row in csv.DictReader(table)}
+
+
+def list_held(folder):
+    """The rows of all datasets, each with the name of its `dataset`."""
+    tables = sorted(folder.glob("dataset*/flights.parquet"))
+    return [
+        row | {"dataset": table.parent.name} for table in tables for row in pq.ParquetFile(table).read().to_pylist()
+    ]

@@ -26,6 +26,12 @@ _KEY_OF_ERROR = {
     "E-SCORE-04": "score.lidar",
     "E-CONTROL-15": "score.control_points",
 }
+_WITHOUT = {
+    "refine.control_points": "it is mapped without control points, because refine.control_points has none of its photos",
+    "score.control_points": "its score uses no control points, because score.control_points has too few of its photos",
+    "refine.reference": "it is not tied, because no tile of refine.reference lies under it",
+    "score.lidar": "it is not measured, because no tile of score.lidar lies under it",
+}
 _Layer = tuple[str, Sections]
 
 
@@ -77,9 +83,8 @@ class CardSettings:
         for warnings in self._warnings.values():
             yield from warnings
         for key in filter(self._lacks, (*_CONTROL_KEYS, *_TILE_KEYS)):
-            part = "no tile lies under it" if key in _TILE_KEYS else "too few rows are of its photos"
             if not self._find_on_card(key):
-                yield f"it is {'not measured' if key == 'score.lidar' else 'mapped without ' + key}: {part} ({key})"
+                yield _WITHOUT[key]
         for key, names in self._inputs.items():
             if reason := self._explain_unused(key):
                 yield f"{list_first(names)} of the card is not used, because {reason}"

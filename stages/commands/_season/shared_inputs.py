@@ -60,7 +60,9 @@ def select_tiles(
     """
     local = [name for name in as_list(given) if not is_url(name)]
     remote = [name for name in as_list(given) if is_url(name)]
-    files = [*map(Path, find_tiles(local) if key == "score.lidar" else find_reference_files(local))]
+    usual = {*map(Path, find_tiles(local) if key == "score.lidar" else find_reference_files(local))}
+    # A score leaves out the rasters beside LiDAR tiles, but another site may have only a raster.
+    files = sorted(usual | {*map(Path, find_reference_files(local))})
     near, problems = [], []
     for file in files:
         try:
@@ -68,11 +70,13 @@ def select_tiles(
         except EpiTransferError as error:
             problems.append(f"{file.name} ({error.message})")
         else:
-            near += [str(file)] if flown.places_deg is not None and _is_near(tile, flown.places_deg) else []
-    if len(near) == len(files) or len(problems) == len(files):
+            near += [file] if flown.places_deg is not None and _is_near(tile, flown.places_deg) else []
+    if near_usual := [file for file in near if file in usual]:
+        near = near_usual
+    if {*near} == usual or len(problems) == len(files):
         # If none can be read, the run says why.
         return None, []
-    return [*near, *remote], [f"{key}: not used: {list_first(problems)}"] if problems else []
+    return [*map(str, near), *remote], [f"{key}: not used: {list_first(problems)}"] if problems else []
 
 
 def _is_near(tile: LidarTile, places_deg: Floats) -> bool:

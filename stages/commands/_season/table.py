@@ -71,9 +71,10 @@ def _describe_card(season: Season, name: str, outcome: Outcome | None, collectio
         problem = f"It is the same flight as {original}, and the dataset has only that one."
     elif error:
         problem = f"The dataset is not up to date with it. {describe_problem(error)}"
-    if problem and not original:
-        homes = [dataset for dataset, row in rows if row["name"] == name]
-        problem = f"The dataset keeps its earlier points. {problem}" if homes and not error else problem
+    if problem:
+        homes = [dataset for dataset, row in rows if row["name"] == (original or name)]
+    if problem and homes and not (original or error):
+        problem = f"The dataset keeps its earlier points. {problem}"
     return replace(flight, problem=problem, dataset=season.shorten(homes[0].location) if homes else None)
 
 

@@ -10,12 +10,14 @@ import numpy as np
 import pandas as pd
 import pyarrow.parquet as pq
 import pytest
+import rasterio
 from pyproj import CRS
 
 from pipeline.engine.output_folder import OutputFolder
 from pipeline.engine.run_folder import RunFolder
 from stages.commands._season.collection import collect_cards
 from stages.commands._season.layout import Season, SeasonOptions
+from stages.commands._season.shared_inputs import FlownPhotos, select_tiles
 from stages.commands._season.table import list_flights
 from tests.stages.commands.test_season import kill_during_a_call, on_linux
 from tests.support.flights import epitransfer
@@ -233,6 +235,19 @@ def test_each_flight_takes_its_own_tiles_and_control_rows(small_flight, tmp_path
 
     (tmp_path / "cards/far.toml").write_text("[accept]\nwithin_m = 5\nmeasured = true")
     assert map_season(tmp_path, "--flight", "far").returncode == 8
+
+
+def test_a_site_with_only_a_raster_gets_it_beside_the_tiles_of_another(small_flight, tmp_path):
+    shutil.copytree(small_flight / "lidar", tmp_path / "tiles")
+    place = {"crs": "EPSG:32627", "transform": rasterio.Affine(1.0, 0.0, 738600.0, 0.0, -1.0, 4153900.0)}
+    with rasterio.open(raster := tmp_path / "tiles/far.tif", "w", "GTiff", 9, 9, 1, dtype="float32", **place) as file:
+        file.write(np.full((9, 9), 150.0), 1)
+
+    def select(west_deg):
+        flown = FlownPhotos("card", (), (), np.array([[-west_deg - 0.3, 37.5]]))
+        return select_tiles("score.lidar", str(tmp_path / "tiles"), None, None, flown)[0]
+
+    assert [select(west_deg) for west_deg in (78, 18, 48)] == [None, [str(raster)], []]
 
 
 def test_a_card_adds_settings_and_its_list_of_positions_counts(small_flight, tmp_path):

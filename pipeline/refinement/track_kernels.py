@@ -40,6 +40,7 @@ class TrackRays(NamedTuple):
     src_row: Floats  # (m,) row of src
     turning: bool  # Whether the rotations of the cameras while rows are read are unknown
     readouts: Ints | None = None  # (r,) places among the u parameters of those that change shift_m; None for all
+    turns: Floats | None = None  # (k, 3) of each frame while it was read; None if they are small
 
 
 class FramePoses(NamedTuple):
@@ -177,7 +178,7 @@ def _cross(a: Vector, b: Vector) -> Vector:
 @in_place
 def _fill_rows(
     rays: TrackRays, readouts: Ints, lines: SightLines, rotation: Floats, ref_from_src: Floats, inverse_depth: Floats,
-    root: Floats, rows: Floats, by_depth: Floats,
+    turns: Floats, root: Floats, rows: Floats, by_depth: Floats,
 ) -> None:  # fmt: skip
     """The derivatives of `_linearise`."""
     first_lens = 18 if rays.turning else 12
@@ -197,15 +198,17 @@ def _fill_rows(
             for c in range(rays.ref_by_lens.shape[2]):
                 moved = in_ref[0] * rays.ref_by_lens[t, 0, c] + in_ref[1] * rays.ref_by_lens[t, 1, c]
                 rows[i, a, first_lens + c] = moved - wx * rays.src_by_lens[i, 0, c] - wy * rays.src_by_lens[i, 1, c]
+            # A turn that is added to another acts about an axis that is half turned (the left Jacobian).
+            ref_row, src_row = rays.ref_row[t], rays.src_row[i]
+            ref_bend = _cross((turns[0, 0], turns[0, 1], turns[0, 2]), ref_turn)
+            src_bend = _cross((turns[k, 0], turns[k, 1], turns[k, 2]), src_turn)
             for j in range(3):
                 rows[i, a, j], rows[i, a, 3 + j] = of_ref[j], d * in_enu[j]
                 rows[i, a, 6 + j], rows[i, a, 9 + j] = of_src[j], -d * in_enu[j]
                 if rays.turning:
                     # A row of the image sees its share of the turn as a rotation.
-                    rows[i, a, 12 + j], rows[i, a, 15 + j] = (
-                        rays.ref_row[t] * ref_turn[j],
-                        rays.src_row[i] * src_turn[j],
-                    )
+                    rows[i, a, 12 + j] = ref_row * (ref_turn[j] - 0.5 * ref_row * ref_bend[j])
+                    rows[i, a, 15 + j] = src_row * (src_turn[j] - 0.5 * src_row * src_bend[j])
                 for c in range(len(readouts)):
                     rows[i, a, first_lens + readouts[c]] += d * in_enu[j] * rays.shift_by_lens[i, j, c]
 
@@ -227,7 +230,10 @@ def _linearise(rays: TrackRays, at: FramePoses, inverse_depth: Floats, scale: fl
     root = 1.0 / np.sqrt(1.0 + (residuals[:, 0] ** 2 + residuals[:, 1] ** 2) / scale**2)
     by_rest, by_depth = np.zeros((len(root), 2, places.shape[1])), np.zeros((len(root), 2))
     readouts = np.arange(lens) if rays.readouts is None else rays.readouts
-    _fill_rows(rays, readouts, lines, rotation, rotation[0].T @ rotation, inverse_depth, root, by_rest, by_depth)
+    turns = np.zeros((len(rotation), 3)) if rays.turns is None else rays.turns
+    # Without its optional turns, so that the loop is compiled once.
+    rays, ref_from_src = rays._replace(turns=None), rotation[0].T @ rotation
+    _fill_rows(rays, readouts, lines, rotation, ref_from_src, inverse_depth, turns, root, by_rest, by_depth)
     return _Rows(residuals, root, by_rest, by_depth, places)
 
 

@@ -104,8 +104,9 @@ def _weigh_log_and_priors(
         if change < _SETTLED:
             break
     problem = replace(problem, fixed_boresight=find_open_boresight(problem, covariances))
-    wider = lenses.prior_factors(state.lens, covariances.block(problem.key_of_lens), options.wrong_lens_sigmas)
-    return replace(problem, lenses=replace(lenses, sigma=lenses.sigma * wider)), max(change, np.log(wider.max()))
+    weighed = lenses.reweigh(state.lens, covariances.block(problem.key_of_lens), options.wrong_lens_sigmas)
+    factors = weighed.sigma[lenses.unknown] / lenses.sigma[lenses.unknown]
+    return replace(problem, lenses=weighed), max(change, np.abs(np.log(factors)).max(initial=0.0))
 
 
 def _has_same_weights(problem: BundleProblem, before: BundleProblem) -> bool:

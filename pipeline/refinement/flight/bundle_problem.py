@@ -32,6 +32,8 @@ from pipeline.refinement.nested_dissection import elimination_order
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem, SumCosts, SummedCosts
 
 _MOST_STEPS = 40
+# After so many damped steps in a row without a gain, the search tests whether much lies beyond them.
+_MOST_IDLE = 2
 # The robust scale falls by this factor at each step. Any faster, a logged position that jumps stays where it is.
 _NARROWING = 0.4
 # Largest share of the last step that the next one takes along.
@@ -192,6 +194,7 @@ class BundleProblem(Network):
         least_gain = max(least_gain, done * max(1.0, 0.1 * self.n_frames))
         state.converged, state.last_step = False, None
         promised = np.inf  # by the last whole step
+        n_idle = 0
         system = self._system(state, known, widest) if known else self._linearise(state, scales, level)
         for _ in range(_MOST_STEPS):
             following = min(level + 1, narrowest)
@@ -219,11 +222,14 @@ class BundleProblem(Network):
                 _delete_files(trial.tracks, state.tracks)
                 state.last_step = None
             enough = least_gain if gained > 0.0 else max(least_gain, _COST_NOISE * cost)
+            is_idle = level == narrowest and damping > _LEAST_DAMPING and gained < max(least_gain, _COST_NOISE * cost)
+            n_idle = n_idle + 1 if is_idle else 0
             if level == narrowest and damping <= _LEAST_DAMPING:
                 promised = abs(gain)
                 state.converged = promised < enough
-            elif damping >= _MORE_DAMPING:
-                # No step gets past a jump of the cost. That matters only if much lies beyond it.
+            elif damping >= _MORE_DAMPING or n_idle >= _MOST_IDLE:
+                # No step gets past a jump of the cost, or the damping goes up and down for ever.
+                # That matters only if much lies beyond.
                 state.converged = promised < ROUGH_GAIN * self.n_frames
             if state.converged or damping >= _MORE_DAMPING:
                 break

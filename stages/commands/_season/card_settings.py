@@ -27,7 +27,7 @@ _KEY_OF_ERROR = {
     "E-CONTROL-15": "score.control_points",
 }
 _WITHOUT = {
-    "refine.control_points": "it is mapped without control points, because refine.control_points has none of its photos",
+    "refine.control_points": "it has no control points, because refine.control_points has none of its photos",
     "score.control_points": "its score uses no control points, because score.control_points has too few of its photos",
     "refine.reference": "it is not tied, because no tile of refine.reference lies under it",
     "score.lidar": "it is not measured, because no tile of score.lidar lies under it",

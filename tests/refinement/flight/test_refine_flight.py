@@ -415,12 +415,12 @@ def lenses_of(frames: int) -> LensCalibration:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scale", [200.0, 3.0])
-def test_eliminated_depths_leave_the_schur_complement_of_numerical_derivatives(scale: float) -> None:
+@pytest.mark.parametrize(("scale", "turn_rad"), [(200.0, 2e-5), (3.0, 2e-5), (1e5, 0.02)])
+def test_eliminated_depths_leave_the_schur_complement_of_numerical_derivatives(scale: float, turn_rad: float) -> None:
     """By poses, rotations while rows are read, and lens, with a rolling shutter."""
     stars, at, _ = small(0, off=0.02)
     lenses, k = lenses_of(len(at)), len(at)
-    u, turns = 9 * k + 10, np.random.default_rng(0).normal(0.0, 2e-5, (k, 3))
+    u, turns = 9 * k + 10, np.random.default_rng(0).normal(0.0, turn_rad, (k, 3))
     turned = np.zeros_like(turns)
     turned[stars.frames] = turns
     given = np.zeros(10)
@@ -451,7 +451,8 @@ def test_eliminated_depths_leave_the_schur_complement_of_numerical_derivatives(s
     expected = h[poses, poses] - across[:-1] @ h[depths, poses]
     np.testing.assert_allclose(information / np.outer(size, size), expected / np.outer(size, size), atol=1e-4)
     expected_gradient = g[poses] - across[-1] @ h[depths, poses]
-    np.testing.assert_allclose(gradients.sum(axis=0) / size, expected_gradient / size, atol=1e-3)
+    # The derivatives by the turns leave out their squares.
+    np.testing.assert_allclose(gradients.sum(axis=0) / size, expected_gradient / size, atol=1e-3, rtol=turn_rad**2)
     # Place and turn of the whole are not seen.
     assert np.sum(np.linalg.eigvalsh(information / np.outer(size, size)) < 1e-9) >= 6
 

@@ -14,7 +14,7 @@ from stages.commands._folder_inputs import SECTION_OF_INPUT, SOURCE_KEYS
 from stages.commands._season.cards import Card, list_card_folders
 from stages.commands._season.earlier_photos import leave_out_earlier_photos
 from stages.commands._season.layout import Season
-from stages.commands._season.shared_inputs import FlownPhotos, select_control_rows, select_tiles
+from stages.commands._season.shared_inputs import FlownPhotos, describe_shared_names, select_control_rows, select_tiles
 from stages.runs.registry import CONFIG_MODELS
 
 _CONTROL_KEYS = ("refine.control_points", "score.control_points")
@@ -45,7 +45,8 @@ class CardSettings:
         self._own: dict[str, Any] = {}  # by key: its part of a shared input, or None if it has no part
         self._warnings: dict[str, list[str]] = {}  # by key
         photos = self._select_photos() if "photos" in inputs else None
-        self._flown = FlownPhotos(card.name, {*list_card_folders(season)} - {card.name}, photos)
+        names = {*list_card_folders(season), *(run.name for run in season.runs.iterdir()), season.cards.name}
+        self._flown = FlownPhotos(card.name, names - {card.name}, photos)
         self._select_control_rows()
 
     @property
@@ -57,6 +58,9 @@ class CardSettings:
         """Keeps of the shared inputs only what lies at the place that ingest has found."""
         self._flown = self._flown.read_frames(run)
         self._select_control_rows()
+        others = [self._season.cards / name for name in list_card_folders(self._season) if name != self._card.name]
+        for key in filter(self._own.get, _CONTROL_KEYS):
+            self._warnings[key] = describe_shared_names(self._own[key], self._card.name, others)
         for key in _TILE_KEYS:
             if given := self._find_shared(key):
                 datum, crs = (self._find_value(f"{key}_{what}") for what in ("height_datum", "crs"))

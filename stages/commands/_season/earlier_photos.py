@@ -46,7 +46,7 @@ def leave_out_earlier_photos(
         if held := sorted(file for file in earlier & photos.keys() if photos[file].digest in digests):
             days = _list_days([photos.pop(file) for file in held])
             names = list_first([Path(file).name for file in held])
-            warnings.append(f"left out {pluralize(len(held), 'photo')} of {days}, which {holder} has: {names}")
+            warnings.append(f"left out {pluralize(len(held), 'photo')} of {days}, which belong to {holder}: {names}")
     if earlier & photos.keys():
         warnings.append(
             f"its photos are of several days, and are mapped as one flight: {_list_days(list(photos.values()))}. "

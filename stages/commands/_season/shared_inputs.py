@@ -20,10 +20,19 @@ from pipeline.geodesy._local_grids import make_transformer
 from pipeline.geodesy.enu import is_engineering
 from pipeline.geodesy.units import horizontal_part, metres_per_unit
 from pipeline.geometry.arrays import Floats
-from pipeline.readers.files import ImageNames, as_list, find_reference_files, find_tiles, is_url, read_source
+from pipeline.readers.files import (
+    IMAGE_SUFFIXES,
+    ImageNames,
+    as_list,
+    find_files,
+    find_reference_files,
+    find_tiles,
+    is_url,
+    read_source,
+)
 from pipeline.readers.lidar.tile_sets import read_stated_tile
 from pipeline.readers.lidar.tiles import LidarTile
-from pipeline.readers.text.control_points import GcpList, parse_control_points
+from pipeline.readers.text.control_points import GcpList, load_control_points, parse_control_points
 from pipeline.readers.text.known_lengths import surveyed_list
 from stages.commands._season.layout import write_whole
 
@@ -38,7 +47,7 @@ class FlownPhotos:
     """What is known of the photos of a card."""
 
     card: str
-    other_cards: Collection[str]
+    other_cards: Collection[str]  # folders that name another card, also one that is gone
     images: Sequence[str] | None = None  # those of a bag or a video are known only after ingest
     places_deg: Floats | None = None  # (n, 2) longitude and latitude; none if no photo has a position
 
@@ -114,12 +123,30 @@ def _find_foreign_lines(listed: GcpList, flown: FlownPhotos, *, has_coordinates:
     far = _find_far_points(listed, flown.places_deg) if has_coordinates and flown.places_deg is not None else set()
     foreign = set()
     for row in listed.image_points:
-        folders = row.image.replace("\\", "/").split("/")[:-1]
+        folders = _list_folders(row.image)
         is_of_other_card = flown.card not in folders and any(name in flown.other_cards for name in folders)
         is_unknown = flown.images is not None and not names.find_frames(row.image)
         if is_of_other_card or is_unknown or row.point_index in far:
             foreign.add(row.line)
     return foreign
+
+
+def _list_folders(image: str) -> list[str]:
+    return image.replace("\\", "/").split("/")[:-1]
+
+
+def describe_shared_names(own: str, card: str, folders: Sequence[Path]) -> list[str]:
+    """A warning if a row of a flight's list also fits a photo in the folder of another card."""
+    with suppress(EpiTransferError):
+        rows = [row.image for row in load_control_points(own).image_points if card not in _list_folders(row.image)]
+        for folder in folders if rows else ():
+            names = ImageNames({file: file for file in find_files(str(folder), IMAGE_SUFFIXES)})
+            if shared := next((image for image in rows if names.find_frames(image)), None):
+                return [
+                    f"it takes the control rows of {shared}, but the card {folder.name} has such a photo too. Write "
+                    f"the name of its card in front of each photo, as in {card}/{shared}"
+                ]
+    return []
 
 
 def _find_far_points(listed: GcpList, places_deg: Floats) -> set[int]:

@@ -228,10 +228,19 @@ def test_each_flight_takes_its_own_tiles_and_control_rows(small_flight, tmp_path
     assert [bool(one.refine.control_points) for one in facts.values()] == [True, False, False]
     assert [bool(one.score) for one in facts.values()] == [True, True, False]
     assert "far: it is not measured" in said
+    assert "as in may/DJI_0001.JPG" in said
     assert (tmp_path / "deliveries/far/points.laz").is_file()
     finished = {name: RunFolder(tmp_path / "runs" / name).manifest["stages"] for name in facts}
     succeed(tmp_path)
     assert {name: RunFolder(tmp_path / "runs" / name).manifest["stages"] for name in facts} == finished
+
+    rows[-1] = rows[-1].replace("DJI_", "may/DJI_")
+    gone = list_control_rows(small_flight, "cards/april/")
+    (tmp_path / "list.txt").write_text("\n".join(["EPSG:32617+5773", *rows, *gone, ""]))
+    (tmp_path / "cards/june.toml").unlink()
+    said = " ".join(succeed(tmp_path).stderr.split())
+    assert "in front of each photo" not in said
+    assert "june: it has no control points" in said
 
     (tmp_path / "cards/far.toml").write_text("[accept]\nwithin_m = 5\nmeasured = true")
     assert map_season(tmp_path, "--flight", "far").returncode == 8

@@ -15,7 +15,7 @@ MOVED = {
     "pipeline.depth": "pipeline.depth.estimation",
     "pipeline.depth_checks": "pipeline.depth.checks",
     "pipeline.depth_tables": "pipeline.depth.tables",
-    "pipeline.depth_tables:DepthInputs.part": "pipeline.depth.tables:DepthInputs.subset",
+    "pipeline.depth_tables:DepthInputs.part": "pipeline.depth._photo_depths:DepthInputs.subset",
     "pipeline.depth_tables:estimate_parts": "pipeline.depth.tables:estimate_shards",
     "pipeline.exports.flight_dataset:FlightDataset.remove_outgrown": "pipeline._released.methods",
     "pipeline.georeferencing.bag_topics:split_topics": "pipeline.georeferencing.log_streams",

@@ -41,4 +41,4 @@ def _are_near(earlier_m: Floats, later_m: Floats) -> bool:
     if not (len(earlier_m) and len(later_m)):
         return True
     step_m = max(np.median(KDTree(some).query(some, [2])[0]) for some in (earlier_m, later_m))
-    return bool(KDTree(earlier_m).query(later_m)[0].min() <= _NEAR_STEPS * step_m)
+    return bool(np.min(KDTree(earlier_m).query(later_m)[0]) <= _NEAR_STEPS * step_m)

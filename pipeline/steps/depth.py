@@ -18,11 +18,12 @@ from pipeline.depth._completion.far_depths import FarDepths, find_far_depths
 from pipeline.depth._completion.options import COMPLETION_OPTIONS
 from pipeline.depth._completion.search import SearchPlan
 from pipeline.depth._completion.views import label_places, list_candidates
+from pipeline.depth._photo_depths import DepthInputs
 from pipeline.depth._unmapped import explain_unmapped
 from pipeline.depth.estimation import DepthLimits, VirtualBaseline, count_hinged_photos, label_parts, measure_parts
 from pipeline.depth.refusals import explain_no_depths
 from pipeline.depth.strips import measure_beside_share, measure_distances
-from pipeline.depth.tables import DepthInputs, estimate_frames, survey_depths
+from pipeline.depth.tables import estimate_frames, survey_depths
 from pipeline.engine._datasets import map_to_dataset
 from pipeline.engine.facts import DepthFacts, MatchFacts, PairFacts, RefineFacts, require
 from pipeline.engine.run_folder import finished_file

@@ -9,8 +9,9 @@ import pytest
 from pipeline.depth._completion import search
 from pipeline.depth._completion.options import COMPLETION_OPTIONS
 from pipeline.depth._completion.views import choose_views, label_places
+from pipeline.depth._photo_depths import DepthInputs
 from pipeline.depth.estimation import FAR_UNCONFIRMED, DepthLimits
-from pipeline.depth.tables import DepthInputs, estimate_frames
+from pipeline.depth.tables import estimate_frames
 from pipeline.engine.tables import write_table
 from pipeline.flight import Flight, FramePair
 from pipeline.geometry.cameras import Camera

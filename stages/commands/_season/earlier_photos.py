@@ -102,5 +102,5 @@ def _read_photo(file: str, known: _Photo | None) -> _Photo:
             return known
         record = read_photo(file, decode=lambda *_: None)
         (digest,) = shorten_digests([record.sha256])
-        return _Photo(version, digest, record.time and round(record.time.timestamp() * 1e9))
+        return _Photo(version, digest, round(record.time.timestamp() * 1e9) if record.time else None)
     return _Photo("", "", None)

@@ -142,10 +142,8 @@ def describe_shared_names(own: str, card: str, folders: Sequence[Path]) -> list[
         for folder in folders if rows else ():
             names = ImageNames({file: file for file in find_files(str(folder), IMAGE_SUFFIXES)})
             if shared := next((image for image in rows if names.find_frames(image)), None):
-                return [
-                    f"it takes the control rows of {shared}, but the card {folder.name} has such a photo too. Write "
-                    f"the name of its card in front of each photo, as in {card}/{shared}"
-                ]
+                found = f"it takes the control rows of {shared}, but the card {folder.name} has such a photo too"
+                return [f"{found}. Write the name of its card in front of each photo, as in {card}/{shared}"]
     return []
 
 

@@ -109,10 +109,10 @@
 }
 
 #let numbers(one) = {
-  set text(size: 8.5pt)
+  set text(size: if one.wide.len() > 0 { 7.5pt } else { 8.5pt })
   let first = if one.head.len() <= 4 { 2fr } else if one.texts.len() > 0 { 62mm } else if one.wide.len() > 0 { 29mm } else { 36mm }
   table(
-    columns: (first, ..range(1, one.head.len()).map(x => if x in one.wide { 1.65fr } else { 1fr })),
+    columns: (first, ..range(1, one.head.len()).map(x => if x in one.wide { auto } else { 1fr })),
     inset: (x: 3pt, y: 3.2pt), stroke: (_, y) => (bottom: 0.5pt + if y == 0 { soft } else { rule }),
     align: (x, y) => (if x == 0 or x in one.texts { left } else { right }) + (if y == 0 { bottom } else { top }),
     table.header(..one.head.map(small)), ..one.rows.flatten(),

@@ -16,6 +16,7 @@ from pipeline.engine.progress import format_duration, format_length, pluralize
 from pipeline.engine.registration_words import describe_registration
 from pipeline.engine.verdict import Judgement, Verdict, is_unusable
 from pipeline.report._accuracy_table import LEGEND, Row, list_notes, tabulate_accuracy
+from pipeline.report._delivered_heights import describe_surface_errors
 from pipeline.report._folders import hide_input_folders
 from pipeline.report._origins import list_origins, name_crs
 from pipeline.report.accuracy_statement import describe_accuracy
@@ -295,7 +296,7 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
         "checkpoints": delivered_checkpoints(run), "judgement": run.judgement,
         "has_unit": run.recorded.ingest.has_unit, "has_place": run.has_place,
         "assessment": assessment, "table": tabulate_accuracy(run.recorded, assessment),
-        "accuracy": [(one.label, one.text) for one in notes if not one.is_detail],
+        "accuracy": [*describe_surface_errors(run), *((one.label, one.text) for one in notes if not one.is_detail)],
         "details": [(one.label, one.text) for one in notes if one.is_detail],
     }  # fmt: skip
     answer = describe_accuracy(run.records, run.judgement.acceptance if run.judgement else None)

@@ -141,3 +141,5 @@ def test_a_far_checkpoint_is_shown_as_typed_and_tested_in_the_delivered_heights(
         heights = np.ravel(list(file.sample(zip(x, y, strict=True), indexes=1)))
     assert np.median(np.abs([float(row[7]) for row in table] - (heights - z))) < 0.03
     assert "to meet" not in page
+    rmse_m = float(re.search(r"surface \(DSM\) has an RMSE of ([\d.]+) m", page)[1])
+    assert rmse_m == pytest.approx(np.sqrt(np.mean((heights - z) ** 2)), rel=0.05)

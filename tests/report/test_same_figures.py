@@ -136,7 +136,8 @@ def test_a_far_checkpoint_is_shown_as_typed_and_tested_in_the_delivered_heights(
     table = [re.findall(r"<t[dh][^>]*>(.*?)<", line) for line in lines if "CHK-" in line]
     assert re.fullmatch(rf"{far} \(1[23] m off\)", table[0][0])
     assert table[0][3] == typed[far][2]
-    x, y, z = np.array(list(typed.values()), float).T
+    # Some points are marked in too few photos.
+    x, y, z = np.array([typed[row[0].split()[0]] for row in table], float).T
     with rasterio.open(tmp_path / "dsm.tif") as file:
         heights = np.ravel(list(file.sample(zip(x, y, strict=True), indexes=1)))
     assert np.median(np.abs([float(row[7]) for row in table] - (heights - z))) < 0.03

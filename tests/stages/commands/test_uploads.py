@@ -13,6 +13,7 @@ import s3fs
 
 from tests.support.flights import copied, epitransfer
 from tests.support.renamed_runs import copy_as_flight
+from tests.support.season_cards import STAGES, map_season, read_rows, write_flight
 from tests.support.servers.minio import running_minio
 
 pytestmark = pytest.mark.slow
@@ -88,3 +89,17 @@ def test_a_killed_upload_leaves_whole_flights(storage, small_run, tmp_path):
         assert epitransfer(*words).returncode == 0
         assert list(pd.read_parquet(f"maps/{requests}/flights.parquet", filesystem=storage).points) == sizes[1:]
         assert f'"pc:count": {sizes[1]}'.encode() in storage.cat(f"maps/{requests}/items/a~20b.json")
+
+
+@pytest.mark.parametrize(("place", "beside"), [("maps/all", "maps/all"), ("maps", "maps/dataset")])
+def test_a_flight_of_a_season_moves_between_the_datasets_of_a_bucket(storage, small_flight, tmp_path, place, beside):
+    season = tmp_path / "season"
+    for name, month in (("may", 5), ("june", 6)):
+        write_flight(season / "cards" / name, small_flight / "photos", month=month, count=3)
+    (season / "season.toml").write_text(STAGES)
+    for with_datum, of_june in (("may", f"{beside}-32617-takeoff"), ("june", place)):
+        (season / f"cards/{with_datum}.toml").write_text('[ingest]\nheight_datum = "ellipsoidal"')
+        done = map_season(season, "--dataset", f"s3://{place}")
+        assert done.returncode == 0, done.stderr
+        assert [row["dataset"] for row in read_rows(season).values()] == [f"s3://{of_june}", f"s3://{place}"]
+        assert sum(name.endswith("/points.parquet") for name in storage.find("maps")) == 2

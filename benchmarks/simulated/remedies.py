@@ -125,15 +125,6 @@ def _list_cases(flight: Path, out: Path) -> dict[Doubt, tuple[_Settings, _Settin
             {"score.lidar": tile("rough", returns + np.outer(np.sin(returns[:, 0] / 4.0), up))},
             {"score.lidar_sigma_m": 1.0},
         ),
-        Doubt.NO_GROUND: (
-            {
-                "score.lidar": tile(
-                    "bare", returns - np.outer(np.sin(returns[:, 0]) * np.sin(returns[:, 1]) * 3.0 + 6.0, up)
-                ),
-                "score.lidar_kind": "terrain",
-            },
-            {"score.lidar": tile("true", returns), "score.lidar_kind": "auto"},
-        ),
         Doubt.LITTLE_SCORED: (
             {"score.lidar": tile("true", returns), "score.max_range_m": 45},
             {"score.max_range_m": "auto"},

@@ -43,8 +43,6 @@ MOST_POINTS = 12_000
 """More points do not register a map any better: their neighbours have the same errors."""
 # A reference under a smaller share of the points does not stand for the whole map.
 _WHOLE_SHARE = 0.5
-# Of the open ground. With more points under it, a reference shows something that the map lacks.
-_MOST_UNDER = 0.2
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,14 +168,7 @@ def fit_points(
         # Where nothing stands, all points are ground, also those of a map that is too bent to form a layer.
         return replace(_fit_all(comparison.with_kind(HeightModel.SURFACE), sample), kind=HeightModel.TERRAIN)
 
-    found = _fit_all(comparison.with_kind(HeightModel.SURFACE), sample)
-    if found.fit is None and traits.kind is None and not is_open_site(sample.points, distance_m):
-        # A survey in winter has a few returns from the twigs, but shows only the ground.
-        on_ground = _fit_ground(comparison.with_kind(HeightModel.TERRAIN))
-        errors = on_ground.errors
-        if on_ground.fit and require(errors.under_share) < _MOST_UNDER * require(errors.open_share):
-            return on_ground
-    return found
+    return _fit_all(comparison.with_kind(HeightModel.SURFACE), sample)
 
 
 def _fit_all(comparison: _Comparison, sample: _Sample) -> RegisteredMap:

@@ -64,6 +64,13 @@ def test_without_ground_no_figure_is_stated_and_the_map_is_not_blamed(tmp_path, 
 
 
 @pytest.mark.slow
+def test_a_full_cloud_mends_too_little_ground_as_the_remedy_says(tmp_path):
+    _, metrics, doubts = score(tmp_path, "crowns", crowns=1.0)
+    assert (metrics["truth"]["kind"], "too little ground" in doubts) == ("surface", False)
+    assert metrics["methods"]["epitransfer"]["all"]["abs_rel"] < 0.02
+
+
+@pytest.mark.slow
 def test_a_wrong_kind_gives_no_zero(tmp_path):
     facts, metrics, _ = score(tmp_path, "ground returns", {"lidar_kind": "surface"}, crowns=0.9, has_datum=False)
     assert metrics["truth"]["kind"] == "surface"

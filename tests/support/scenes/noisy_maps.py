@@ -1,6 +1,6 @@
 """A map with planted errors and stated sigmas, without photos, and each kind of reference to score it against."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
@@ -128,6 +128,9 @@ class NoisyMap:
         xy = rng.uniform((-19.0, -15.0), (19.0, 15.0), (12_000, 2))
         xy = xy[xy[:, 0] <= np.quantile(xy[:, 0], self.covered)]
         returns = self._move(np.column_stack([xy, _ground(xy) + self._draw_noise(xy, rng)]))
+        if kind == "crowns":
+            _, rays, depth_m = replace(self, count=12_000, seed=self.seed + 1)._draw_depths()
+            returns = self._move(_CENTRE + rays * depth_m[:, None])
         if kind == "sweeps":
             (folder / "sweeps").mkdir()
             write_tile(folder / "sweeps" / "all.laz", returns, None)

@@ -177,7 +177,8 @@ def list_checkpoint_tables(run: RunData, checkpoints: Mapping[str, Any] | None) 
     if not (rows := state_accuracy(run.recorded, run.accept, surface_errors_m, is_sigma_given=is_given)):
         return [errors]
     statements = ReportTable("Accuracy statement (ASPRS)", (), tuple(rows), SCOPE, texts=frozenset({1}))
-    note = "The map minus the survey, at the marks in the photos."
+    rmse = f"RMSE_H {checkpoints['rmse_h_m']:.3f} m, RMSE_V {checkpoints['rmse_v_m']:.3f} m"
+    note = f"The map minus the survey, at the marks in the photos. With the survey's error, {rmse}."
     if surface_errors_m:
         note += " The error of the DSM is that of the delivered surface."
     return [statements, replace(errors, note=note)]

@@ -14,6 +14,7 @@ from pipeline.engine._checkpoints import (
     MARK_ERROR,
     WRONG_SIGMAS,
     find_far_checkpoints,
+    label_far_checkpoints,
     list_judged_points,
     list_unmeasured,
 )
@@ -641,7 +642,7 @@ def _checkpoints(facts: RunFacts, *, unusable: bool = False) -> str | None:
 
 
 def _list_points(off: Sequence[tuple[float, str]], far: Sequence[str]) -> str:
-    names = [f"{name} ({format_metres(size_m)} off)" for size_m, name in off]
+    names = label_far_checkpoints((name, size_m) for size_m, name in off)
     names += [f"{name} (its marks are far off)" for name in far if all(name != other for _, other in off)]
     return list_first(names, _MOST_NAMES)
 

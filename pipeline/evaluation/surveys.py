@@ -71,7 +71,8 @@ def choose_height_model(work: Work, survey: LidarSurvey, places: Floats, kind: H
     rasters = [tile for tile in survey.tiles if tile.is_raster]
     if len(rasters) < 2:
         return survey
-    lower, upper = places.min(axis=0) - _PROBE_MARGIN_M, places.max(axis=0) + _PROBE_MARGIN_M
+    lower = places.min(axis=0) - _PROBE_MARGIN_M
+    upper = places.max(axis=0) + _PROBE_MARGIN_M
     probes = np.random.default_rng(0).uniform(lower, upper, (_PROBES, 3))
     heights_m = {tile: _sample_heights(tile, survey.transform(tile.crs_wkt).crs_from_enu(probes)) for tile in rasters}
     pairs = [(top, bare) for top, bare in permutations(rasters, 2) if _stands_on(heights_m[top], heights_m[bare])]
@@ -95,9 +96,11 @@ def _sample_heights(tile: LidarTile, in_crs: Floats) -> Floats:
 def _stands_on(top_m: Floats, bare_m: Floats) -> bool:
     """Whether the first heights (n,) are the second ones with houses or trees on them."""
     above_m = top_m - bare_m
-    if len(above_m := above_m[np.isfinite(above_m)]) < FEWEST_POINTS:
+    above_m = above_m[np.isfinite(above_m)]
+    if len(above_m) < FEWEST_POINTS:
         return False
-    higher, lower = np.mean(above_m > _OBJECT_M), np.mean(above_m < -_OBJECT_M)
+    higher = np.mean(above_m > _OBJECT_M)
+    lower = np.mean(above_m < -_OBJECT_M)
     return bool(higher > _LEAST_OBJECTS and lower < _MOST_LOWER * higher and above_m.min() < _OBJECT_M)
 
 

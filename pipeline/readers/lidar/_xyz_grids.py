@@ -136,7 +136,8 @@ def _number_cells(values: Floats, path: Path) -> tuple[Ints, float]:
 
 
 def _read_crs(path: Path) -> str | None:
-    beside, auxiliary = path.with_suffix(".prj"), Path(f"{path}.aux.xml")
+    beside = path.with_suffix(".prj")
+    auxiliary = Path(f"{path}.aux.xml")
     if auxiliary.is_file() and (found := re.search(r"<SRS[^>]*>([^<]+)", auxiliary.read_text("utf-8", "replace"))):
         beside, text = auxiliary, unescape(found[1])
     elif beside.is_file():

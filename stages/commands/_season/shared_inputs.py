@@ -79,7 +79,8 @@ def select_tiles(
         except EpiTransferError as error:
             problems.append(f"{file.name} ({error.message})")
         else:
-            near += [file] if flown.places_deg is not None and _is_near(tile, flown.places_deg) else []
+            if flown.places_deg is not None and _is_near(tile, flown.places_deg):
+                near.append(file)
     if near_usual := [file for file in near if file in usual]:
         near = near_usual
     if {*near} == usual or len(problems) == len(files):

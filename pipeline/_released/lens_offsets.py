@@ -32,7 +32,9 @@ def offset_effects(self: BundleProblem, state: AdjustmentState, covariances: Cov
     if not unknown or not self.tracks:
         return np.zeros((0, unknown))
     with_lens = covariances.with_key(self.key_of_lens)
-    gains = [[np.hstack([with_lens[key] for key in self._keys(frames)]) for frames in s.frames] for s in self.tracks]
+    gains = [
+        [np.hstack([with_lens[key] for key in self.list_keys(frames)]) for frames in s.frames] for s in self.tracks
+    ]
     work = partial(offset_effects_of_shard, self._eliminator(state, ROBUST_SCALE))
     moved = np.sum([*self.run(work, zip(self.tracks, state.tracks, gains, strict=True))], axis=0)
     return moved.reshape(-1, unknown) / self.inflation

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from typing import Any
 
 import numpy as np
@@ -45,6 +45,9 @@ class PixelRays:
     pixel_by_xy: Floats  # (m, 2, 2) derivative of the pixels by xy, in sigmas of a measured pixel
     rotation: Floats  # (m, 3, 3) enu_from_cam
     centre: Floats  # (m, 3) ENU, m
+    # With a rolling shutter, the row of a pixel has its own pose. Its derivatives, if these are unknowns:
+    centre_by_lens: Floats | None = None  # (m, 3, u) by the lens parameters, of which one is the readout time
+    xy_by_turn: Floats | None = None  # (m, 2, 3) by the turn of the camera during the readout
 
     @staticmethod
     def of(xy: Floats, cameras: Sequence[Camera], poses: Sequence[CameraPose]) -> PixelRays:
@@ -76,7 +79,8 @@ class PixelRays:
 
     def take(self, rows: Ints) -> PixelRays:
         """Some of the rows."""
-        return PixelRays(self.xy[rows], self.pixel_by_xy[rows], self.rotation[rows], self.centre[rows])
+        columns = (getattr(self, column.name) for column in fields(self))
+        return PixelRays(*(column if column is None else column[rows] for column in columns))  # type: ignore[arg-type]
 
 
 def meet_lines(directions: Floats, starts: Floats) -> Floats:
@@ -118,11 +122,22 @@ def _decorrelate(weighted: Floats, weight: Floats, covariance: Floats) -> Floats
 
 
 def _block_diagonal(by_pose: Floats) -> Floats:
-    """(m, 2, 6 m) derivatives by all m poses, from those (m, 2, 6) by the pose of each row."""
-    m = len(by_pose)
-    out = np.zeros((m, 2, m, 6))
+    """(m, 2, k m) derivatives by the k unknowns of all m frames, from those (m, 2, k) by the frame of each row."""
+    m, _, k = by_pose.shape
+    out = np.zeros((m, 2, m, k))
     out[np.arange(m), :, np.arange(m)] = by_pose
-    return out.reshape(m, 2, 6 * m)
+    return out.reshape(m, 2, k * m)
+
+
+def _stack_derivatives(rays: PixelRays, by_pose: Floats, by_lens: Floats) -> Floats:
+    """(m, 2, s) of the residuals: by the m poses, by their turns if `rays` has these, and by the lens parameters."""
+    blocks = [_block_diagonal(by_pose)]
+    if rays.xy_by_turn is not None:
+        blocks.append(_block_diagonal(-rays.pixel_by_xy @ rays.xy_by_turn))
+    of_lens = -rays.pixel_by_xy @ by_lens
+    if rays.centre_by_lens is not None:
+        of_lens += by_pose[:, :, 3:] @ rays.centre_by_lens
+    return np.concatenate([*blocks, of_lens], axis=2)
 
 
 def _normal_equations(
@@ -137,12 +152,12 @@ def _normal_equations(
 def eliminate_point(
     point: GroundControlPoint, rays: PixelRays, by_lens: Floats, position: Floats, scale: float
 ) -> ReducedCameraSystem:
-    """Eliminates a point, which leaves a system in the poses of its m frames and the lens parameters.
+    """Eliminates a point, which leaves a system in the poses of its m frames, their turns, and the lens parameters.
 
     `by_lens` (m, 2, u) is the derivative of `rays.xy`.
     """
     residual, by_pose, by_point, weight = rays.linearise(position, scale)
-    jacobian = np.concatenate([_block_diagonal(by_pose), -rays.pixel_by_xy @ by_lens], axis=2)
+    jacobian = _stack_derivatives(rays, by_pose, by_lens)
     rows = (jacobian * weight[:, None, None]).reshape(2 * len(residual), -1)
     of_point, gradient = _normal_equations(point, position, residual, by_point, by_point * weight[:, None, None])
     cross = rows.T @ by_point.reshape(-1, 3)
@@ -154,24 +169,24 @@ def eliminate_point(
 def point_gain(
     point: GroundControlPoint, rays: PixelRays, by_lens: Floats, position: Floats, scale: float
 ) -> tuple[Floats, Floats]:
-    """Derivatives (6 m + u, 3) of a point by the unknowns of `eliminate_point`; its covariance if these are exact."""
+    """Derivatives (s, 3) of a point by the unknowns of `eliminate_point`; its covariance if these are exact."""
     residual, by_pose, by_point, weight = rays.linearise(position, scale)
     weighted = by_point * weight[:, None, None]
     covariance = np.linalg.inv(_normal_equations(point, position, residual, by_point, weighted)[0])
-    jacobian = np.concatenate([_block_diagonal(by_pose), -rays.pixel_by_xy @ by_lens], axis=2)
+    jacobian = _stack_derivatives(rays, by_pose, by_lens)
     return -np.einsum("mku,mki->ui", jacobian, weighted) @ covariance, np.asarray(covariance)
 
 
 def mark_derivatives(
     point: GroundControlPoint, rays: PixelRays, by_lens: Floats, position: Floats, scale: float
 ) -> tuple[Floats, Floats, Floats]:
-    """Residuals (m, 2) of the marks, and their weighted derivatives (2 m, 6 m + u) as the point follows the poses.
+    """Residuals (m, 2) of the marks, and their weighted derivatives (2 m, s) as the point follows the poses.
 
     Also returns the shares (m, 2) of their errors that the point takes up if the poses are exact.
     """
     residual, by_pose, by_point, weight = rays.linearise(position, scale)
     gain, own = point_gain(point, rays, by_lens, position, scale)
-    rows = np.concatenate([_block_diagonal(by_pose), -rays.pixel_by_xy @ by_lens], axis=2) + by_point @ gain.T
+    rows = _stack_derivatives(rays, by_pose, by_lens) + by_point @ gain.T
     taken = weight[:, None] * np.sum(by_point @ own * by_point, axis=2)
     return residual, (rows * np.sqrt(weight)[:, None, None]).reshape(residual.size, -1), taken
 

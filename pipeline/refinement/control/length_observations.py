@@ -34,24 +34,32 @@ class LengthEquation:
         return np.union1d(*self.end_frames)
 
     def linearise(self, ends: Iterable[tuple[GroundControlPoint, PixelRays, Floats]]) -> tuple[Floats, float]:
-        """The derivatives (6 m + u,) by the poses of `frames` and the lens parameters, and the residual; in sigmas.
+        """The derivatives by the poses of `frames`, their turns and the lens parameters, and the residual; in sigmas.
 
         Each end comes with its rays, and their derivatives by the lens parameters.
         """
         positions, gains = [], []
+        turn_size = 0
         for point, rays, by_lens in ends:
             position, _ = triangulate(point, rays, _meet_rays(rays))
             positions.append(position)
             gains.append(point_gain(point, rays, by_lens, position, np.inf)[0])
+            turn_size = 0 if rays.xy_by_turn is None else 3
         apart_m = positions[1] - positions[0]
         length_m = float(np.linalg.norm(apart_m))
-        by_poses, by_lenses = np.zeros((len(self.frames), 6)), []
+        by_poses = np.zeros((len(self.frames), 6))
+        by_turns = np.zeros((len(self.frames), turn_size))
+        by_lenses = []
         for sign, gain, frames in zip((-1.0, 1.0), gains, self.end_frames, strict=True):
-            of_poses, of_lens = np.split(gain @ (sign * apart_m / length_m), [6 * len(frames)])
-            np.add.at(by_poses, np.searchsorted(self.frames, frames), of_poses.reshape(-1, 6))
+            m = len(frames)
+            of_poses, of_turns, of_lens = np.split(gain @ (sign * apart_m / length_m), [6 * m, (6 + turn_size) * m])
+            rows = np.searchsorted(self.frames, frames)
+            np.add.at(by_poses, rows, of_poses.reshape(m, 6))
+            np.add.at(by_turns, rows, of_turns.reshape(m, turn_size))
             by_lenses.append(of_lens)
         sigma_m = self.observed.sigma_m
-        return np.append(by_poses, sum(by_lenses)) / sigma_m, (length_m - self.observed.length_m) / sigma_m
+        derivatives = np.concatenate([by_poses, by_turns, sum(by_lenses)], axis=None)
+        return derivatives / sigma_m, (length_m - self.observed.length_m) / sigma_m
 
 
 def _meet_rays(rays: PixelRays) -> Floats:

@@ -12,7 +12,7 @@ from pipeline.engine._threads import ONE_THREAD, Threads
 from pipeline.engine.work import Map
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.poses import CameraPose
-from pipeline.geometry.rotations import vector_from_rotation
+from pipeline.geometry.rotations import skew, vector_from_rotation
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.gcp_solver import PixelRays
 from pipeline.refinement.control.length_observations import LengthEquation
@@ -129,8 +129,8 @@ class Network:
         """Key of the unknown lens parameters."""
         return self.key_of_constant + 1
 
-    def _keys(self, frames: Ints) -> list[int]:
-        """Keys of the frames that see a ref frame's tracks, then of their turns if unknown, then of the lenses."""
+    def list_keys(self, frames: Ints) -> list[int]:
+        """Keys of the frames that see some points, then of their turns if unknown, then of the lenses."""
         keys = frames.tolist()
         turns = [self.n_frames + key for key in keys] if self.turning else []
         return [*keys, *turns, self.key_of_lens]
@@ -169,13 +169,15 @@ class Network:
         after = state.drift[shared.knot_index + 1]
         return out + np.einsum("nid,nd->ni", shared.drift_jacobian, (1.0 - share) * before + share * after)
 
-    def log_derivatives(self) -> Floats:
-        """(n, 6, 9 + c + 2 d) derivatives of `own_errors` by the unknowns of `log_keys`."""
+    def log_derivatives(self, state: AdjustmentState | None = None) -> Floats:
+        """(n, 6, 9 + c + 2 d) derivatives of `own_errors` by the unknowns of `log_keys`, by default at the log."""
         n = self.n_frames
         shared = self.shared
         drift = shared.drift_jacobian
         share = shared.knot_weight[:, None, None]
-        own = np.broadcast_to(np.eye(6), (n, 6, 6))
+        own = np.tile(np.eye(6), (n, 1, 1))
+        if state is not None:
+            own[:, :3, :3] = _invert_left_jacobian(self.deviation_from_log(state)[:, :3])
         by_errors = [shared.jacobian, (1.0 - share) * drift, share * drift, own[:, :, 3:]]
         return self._whitening() @ np.dstack([own, -np.dstack(by_errors)])
 
@@ -201,10 +203,16 @@ class Network:
         limit = self.options.wrong_pose_sigmas * measure_spread(far)
         return np.minimum(1.0, limit / np.maximum(far, TINY)) ** 2
 
-    def control_rays(self, state: AdjustmentState) -> Iterator[tuple[GroundControlPoint, PixelRays, Floats]]:
-        """Each control point, the rays of its marks, and their derivatives by the lens parameters."""
+    def control_rays(
+        self, state: AdjustmentState, *, with_turns: bool = False
+    ) -> Iterator[tuple[GroundControlPoint, PixelRays, Floats]]:
+        """Each control point, the rays of its marks, and their derivatives by the lens parameters.
+
+        With `with_turns`, the rays have derivatives by all unknowns of `list_keys`.
+        """
         for point, rays, by_lens in self._marked_rays(state, self.control, self.control_frames):
-            yield point, replace(rays, pixel_by_xy=rays.pixel_by_xy / self.mark_factor), by_lens
+            by_turn = rays.xy_by_turn if with_turns else None
+            yield point, replace(rays, pixel_by_xy=rays.pixel_by_xy / self.mark_factor, xy_by_turn=by_turn), by_lens
 
     def _marked_rays(
         self, state: AdjustmentState, points: Sequence[GroundControlPoint], marked_frames: Sequence[Ints]
@@ -216,6 +224,10 @@ class Network:
         seen = self.lenses.rays(frames, pixels, state.lens, state.turned)
         at = [*map(CameraPose, state.placed.rotation[frames], state.placed.centre[frames] + seen.shift_m)]
         rays = PixelRays.of(seen.xy, [self.lenses.cameras[k] for k in self.lenses.of_frame[frames]], at)
+        rays = replace(rays, centre_by_lens=seen.shift_by_lens)
+        if self.turning:
+            axes = self.lenses.turn_axes(frames, seen.row_share, state.lens, state.turned)
+            rays = replace(rays, xy_by_turn=_differentiate_by_rotation(seen.xy) @ axes)
         ends = np.cumsum([len(indices) for indices in marked_frames])
         for point, rows in zip(points, np.split(np.arange(len(frames)), ends[:-1]), strict=True):
             yield point, rays.take(rows), seen.by_lens[rows]
@@ -254,7 +266,7 @@ class Network:
         """The equations of each known length."""
         for length in self.lengths:
             row, residual = length.linearise(self._marked_rays(state, length.observed.ends, length.end_frames))
-            yield np.append(length.frames, self.key_of_lens)[None], row[None, None], np.array([[residual]])
+            yield np.array([self.list_keys(length.frames)]), row[None, None], np.array([[residual]])
 
     def constant_prior(self, state: AdjustmentState) -> Equations:
         """The equations of the constant errors."""
@@ -289,6 +301,21 @@ class Network:
         unknown = self.lenses.unknown
         sigma = self.lenses.sigma[unknown] * np.where(self.held, _HELD, 1.0)
         return _zero_prior(self.key_of_lens, state.lens[unknown], sigma)
+
+
+def _invert_left_jacobian(vectors: Floats) -> Floats:
+    """(n, 3, 3) derivatives of rotation vectors (n, 3) by a further small rotation."""
+    # The limit keeps the digits; the factor is 1 / 12 there.
+    angle = np.maximum(np.linalg.norm(vectors, axis=1), 1e-3)[:, None, None]
+    factor = (1.0 - 0.5 * angle / np.tan(0.5 * angle)) / angle**2
+    cross = skew(vectors)
+    return np.eye(3) - 0.5 * cross + factor * cross @ cross
+
+
+def _differentiate_by_rotation(xy: Floats) -> Floats:
+    """(m, 2, 3) derivatives of places (m, 2) on the image plane by a rotation of their rays."""
+    change = -skew(np.column_stack([xy, np.ones(len(xy))]))
+    return change[:, :2] - xy[:, :, None] * change[:, 2:]
 
 
 def _zero_prior(key: int, value: Floats, sigma: Floats) -> Equations:

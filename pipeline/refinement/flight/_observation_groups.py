@@ -80,10 +80,10 @@ class _ControlPoints(Observations):
 
     def add_to(self, system: LinearSystem, at: Iterate) -> None:
         positions = at.state.points
-        for k, (point, rays, by_lens) in enumerate(at.network.control_rays(at.state)):
+        for k, (point, rays, by_lens) in enumerate(at.network.control_rays(at.state, with_turns=True)):
             positions[k], _ = triangulate(point, rays, positions[k], at.scale)
             reduced = eliminate_point(point, rays, by_lens, positions[k], at.scale)
-            system.add_quadratics([[*at.network.control_frames[k].tolist(), at.network.key_of_lens]], [reduced])
+            system.add_quadratics([at.network.list_keys(at.network.control_frames[k])], [reduced])
 
     def measure_cost(self, at: Iterate) -> float:
         square = 0.0
@@ -172,11 +172,11 @@ class _LoggedPoses(ObservationEquations):
 
     def linearise(self, at: Iterate) -> Iterator[Equations]:
         weight = np.repeat(np.sqrt(at.log_weights), 3, axis=1)
-        derivatives = weight[:, :, None] * at.network.log_derivatives()
+        derivatives = weight[:, :, None] * at.network.log_derivatives(at.state)
         yield at.network.log_keys(), derivatives, weight * at.network.own_errors(at.state)
 
     def list_derivatives(self, at: Iterate) -> list[tuple[Ints, Floats]]:
-        return [(at.network.log_keys(), at.network.log_derivatives())]
+        return [(at.network.log_keys(), at.network.log_derivatives(at.state))]
 
     def test(self, at: Iterate, leverages: Sequence[Floats]) -> Iterator[ObservationGroup]:
         """By source and axis, without outliers."""
@@ -247,12 +247,12 @@ class _Marks:
         residuals = [np.zeros((0, 2))]
         redundancy = [np.zeros((0, 2))]
         costs = []
-        each = zip(network.control_rays(state), network.control_frames, state.points, strict=True)
+        each = zip(network.control_rays(state, with_turns=True), network.control_frames, state.points, strict=True)
         for (point, rays, by_lens), frames, position in each:
             residual, rows, taken = mark_derivatives(point, rays, by_lens, position, ROBUST_SCALE)
             residuals.append(residual)
             redundancy.append(1.0 - taken)
-            costs.append((np.append(frames, network.key_of_lens)[None], rows[None]))
+            costs.append((np.array([network.list_keys(frames)]), rows[None]))
         return cls(np.vstack(residuals), np.vstack(redundancy), costs)
 
     def sum_residuals(self, of_poses: Floats | float = 0.0) -> tuple[int, float, float]:

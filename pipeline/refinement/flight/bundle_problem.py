@@ -153,7 +153,11 @@ class BundleProblem(Network):
     def _elimination_order(self) -> list[Ints]:
         seen = [*(frames for shard in self.tracks for frames in shard.frames), *self.control_frames]
         seen += [length.frames for length in self.lengths]
-        costs = [*map(np.array, map(self._keys, seen)), *self.log_keys(), *(self.key_of_walk + self.shared.walk.steps)]
+        costs = [
+            *map(np.array, map(self.list_keys, seen)),
+            *self.log_keys(),
+            *(self.key_of_walk + self.shared.walk.steps),
+        ]
         return elimination_order(np.array(sorted(self._units())), costs, self.key_of_constant)
 
     def start(self) -> AdjustmentState:
@@ -303,7 +307,7 @@ class BundleProblem(Network):
         system = LinearSystem(self._units(), self.order, self.threads)
         tracks, by_pair = [], dict[tuple[int, int], float]()
         state.costs = np.zeros(len(eliminator.cost_scales))
-        keys = [[*map(self._keys, shard.frames)] for shard in self.tracks]
+        keys = [[*map(self.list_keys, shard.frames)] for shard in self.tracks]
         jobs = zip(self.tracks, state.tracks, keys, strict=True)
 
         def take_sums() -> Iterator[SummedCosts]:

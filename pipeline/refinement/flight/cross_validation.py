@@ -28,10 +28,11 @@ def leave_out_control(problem: BundleProblem, state: AdjustmentState, covariance
     `covariances` are the inverse of the normal equations as they are. Points that the rest cannot check are missing.
     """
     errors = []
-    each = zip(problem.control_rays(state), problem.control_frames, state.points, strict=True)
+    each = zip(problem.control_rays(state, with_turns=True), problem.control_frames, state.points, strict=True)
     for (point, rays, by_lens), frames, position in each:
         gain, own = point_gain(point, rays, by_lens, position, ROBUST_SCALE)
-        keys, ends = [*frames.tolist(), problem.key_of_lens], 6 * np.arange(1, len(frames) + 1)
+        keys = problem.list_keys(frames)
+        ends = np.cumsum([6 if key < problem.n_frames else 3 for key in keys[:-1]])
         fitted = own + covariances.of_sums([dict(zip(keys, np.split(row, ends), strict=True)) for row in gain.T])
         sigma = point.sigmas_m
         # The share of an error of the survey that shows in its residual.

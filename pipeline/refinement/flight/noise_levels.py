@@ -76,7 +76,7 @@ def _find_residuals(
 ) -> list[_Residuals]:
     """Those of the log, the constant errors, the drifts, the walk, and the turns if there are any."""
     kinds = [
-        [(problem.log_keys(), problem.log_derivatives(), problem.own_errors(state))],
+        [(problem.log_keys(), problem.log_derivatives(state), problem.own_errors(state))],
         [problem.constant_prior(state)],
         [*problem.drift_priors(state)],
         [*problem.walk_priors(state)],

@@ -89,7 +89,8 @@ class PairPoints:
         by_src = ref[:, :, None] * normal[:, None]
         follows = np.concatenate([np.eye(3) - by_src, by_src])
         by_rotation, by_xy = -follows @ skew(away), follows @ rotation[:, :, :2] * depth[:, None, None]
-        by_pose, by_turn = np.dstack([by_rotation, follows]), by_rotation @ rotation * seen.row_share[:, None, None]
+        by_pose = np.dstack([by_rotation, follows])
+        by_turn = by_rotation @ rotation @ lenses.turn_axes(frames, seen.row_share, lens, turned)
         by_lens = by_xy @ seen.by_lens + follows @ seen.shift_by_lens
         by_pixel = by_xy[m:] @ np.linalg.inv(seen.pixel_by_xy[m:])
         sigma_px = _SIGMA_PX * _measure_pixel(lenses)

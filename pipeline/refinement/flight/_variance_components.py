@@ -40,7 +40,8 @@ def solve_with_variance_components(problem: BundleProblem, steps: TakeoffSteps |
     term_sigmas = np.where(problem.lenses.focal_sigmas > 0.0, problem.options.residual_distortion, 0.0)
     problem, state = problem.with_residual_terms(problem.start(), term_sigmas)
     inflated = replace(problem, inflation=max(choose_inflation(problem), problem.options.least_inflation))
-    held = find_open_focal_lengths(inflated, state, inflated.linearise_matches(state, _WIDEST))
+    # Only matches that fit may count: the noise of rough poses passes for tilts, which would determine a focal length.
+    held = find_open_focal_lengths(inflated, state, inflated.linearise_matches(state, ROBUST_SCALE))
     # From logged poses, the matches need their whole weight to pull a wrong position back.
     start = inflated if problem.first else problem
     return solve_rounds(replace(start, held=held), state, _WIDEST, steps)

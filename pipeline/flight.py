@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -41,6 +41,7 @@ TURN = ("turn_right_deg", "turn_down_deg", "turn_forward_deg")
 _SIGMA_POSITION = ("sigma_east_m", "sigma_north_m", "sigma_up_m")
 _SIGMA_GIMBAL = ("sigma_yaw_deg", "sigma_pitch_deg", "sigma_roll_deg")
 OFFSET_SIGMAS = ("sigma_delay_s", "own_sigma_delay_s", "sigma_lever_arm_m")
+_SIGMA_UNITS = np.repeat([1.0, np.radians(1.0)], 3)
 Value = TypeVar("Value")
 
 
@@ -246,10 +247,15 @@ def frames_of_pairs(pairs: Iterable[FramePair]) -> list[str]:
 
 
 def capture_order(frames: pa.Table) -> Ints:
-    """The rows of `frames` by time, and else by name; 9 comes before 10."""
-    times, names = frames.column("time").cast(pa.int64()).to_pylist(), frames.column("frame_id").to_pylist()
-    keys = [(time is None, time, numbered(name)) for time, name in zip(times, names, strict=True)]
+    """The rows of `frames` by `rank_by_capture`."""
+    times_ns = frames.column("time").cast(pa.int64()).to_pylist()
+    keys = list(map(rank_by_capture, frames.column("frame_id").to_pylist(), times_ns))
     return np.array(sorted(range(len(keys)), key=keys.__getitem__), np.int64)
+
+
+def rank_by_capture(frame_id: str, time_ns: int | None) -> tuple[Any, ...]:
+    """Sorts frames by time, and else by name; 9 comes before 10."""
+    return time_ns is None, time_ns, numbered(frame_id)
 
 
 def numpy_column(table: pa.Table, name: str) -> AnyArray:
@@ -285,31 +291,39 @@ def measured_poses_from_table(table: pa.Table) -> dict[str, MeasuredPose]:
     """The logged poses of the usable rows of `frames`, by frame_id."""
     table = table.filter(table.column("usable"))
     rotation, centre = _rotations(table), numpy_columns(table, _POSITION)
-    total, own = (
-        np.hstack(
-            [
-                numpy_columns(table, tuple(prefix + name for name in _SIGMA_POSITION)),
-                np.radians(numpy_columns(table, tuple(prefix + name for name in _SIGMA_GIMBAL))),
-            ]
-        )
-        for prefix in ("", "own_")
-    )
-    common = np.sqrt(np.maximum(total**2 - own**2, 0.0))
+    sigmas = numpy_columns(table, _SIGMA_POSITION + _SIGMA_GIMBAL)
+    own_sigmas = numpy_columns(table, tuple(f"own_{name}" for name in _SIGMA_POSITION + _SIGMA_GIMBAL))
     times_ns = table.column("time").cast(pa.int64()).to_pylist()
-    offsets = numpy_columns(table, OFFSET_SIGMAS)
     velocity = numpy_columns(table, _VELOCITY)
-    return {
-        frame_id: MeasuredPose(
-            rotation[i],
-            centre[i],
-            PoseSigmas(own[i, :3], own[i, 3:]),
-            PoseSigmas(common[i, :3], common[i, 3:]),
-            np.nan if times_ns[i] is None else times_ns[i] * 1e-9,
-            offsets=None if np.isnan(offsets[i, 0]) else LogOffsets(np.nan_to_num(velocity[i]), *offsets[i].tolist()),
-            velocity_m_s=velocity[i] if np.isfinite(velocity[i]).all() else None,
-        )
-        for i, frame_id in enumerate(table.column("frame_id").to_pylist())
-    }
+    offsets = numpy_columns(table, OFFSET_SIGMAS)
+    poses = map(build_measured_pose, rotation, centre, sigmas, own_sigmas, times_ns, velocity, offsets)
+    return dict(zip(table.column("frame_id").to_pylist(), poses, strict=True))
+
+
+def build_measured_pose(
+    rotation: Floats,
+    centre_m: Floats,
+    sigmas: Floats,
+    own_sigmas: Floats,
+    time_ns: int | None,
+    velocity_m_s: Floats,
+    offset_sigmas: Floats,
+) -> MeasuredPose:
+    """From the values of a frame, NaN where unknown. The sigmas (6,) are those of position, m, and attitude, deg."""
+    total = sigmas * _SIGMA_UNITS
+    own = own_sigmas * _SIGMA_UNITS
+    common = np.sqrt(np.maximum(total**2 - own**2, 0.0))
+    return MeasuredPose(
+        rotation,
+        centre_m,
+        PoseSigmas(own[:3], own[3:]),
+        PoseSigmas(common[:3], common[3:]),
+        np.nan if time_ns is None else time_ns * 1e-9,
+        offsets=None
+        if np.isnan(offset_sigmas[0])
+        else LogOffsets(np.nan_to_num(velocity_m_s), *offset_sigmas.tolist()),
+        velocity_m_s=velocity_m_s if np.isfinite(velocity_m_s).all() else None,
+    )
 
 
 def remove_geoid_slope(frames: pa.Table) -> pa.Table:

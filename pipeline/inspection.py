@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields, replace
 from datetime import UTC, datetime
 from functools import partial
-from itertools import compress
 from pathlib import Path
 from typing import Any
 
@@ -22,11 +21,11 @@ from pipeline.engine.errors import EpiTransferError, InputError, MissingInformat
 from pipeline.engine.extras import missing_package_error
 from pipeline.engine.limits import MRK_BYTES
 from pipeline.engine.work import Work
-from pipeline.flight import numpy_column, numpy_columns
+from pipeline.georeferencing._located_photos import admit_unplaced_frames, locate_photos
+from pipeline.georeferencing._logged_flight import Frame
 from pipeline.georeferencing.camera_clock import LOCAL_TIME_SOURCES
 from pipeline.georeferencing.exposure_marks import assign_marks
 from pipeline.georeferencing.ingest import mark_copies, read_exposure_marks
-from pipeline.georeferencing.ingest_tables import build_tables
 from pipeline.georeferencing.log_sources import read_sources
 from pipeline.georeferencing.log_streams import LogStreams, clock_problem, select_streams
 from pipeline.georeferencing.offer_checks import tabulate_offers
@@ -34,7 +33,6 @@ from pipeline.georeferencing.photo_heights import AUTO, choose_heights
 from pipeline.georeferencing.photo_poses import georeference
 from pipeline.georeferencing.photo_sets import complete_hemispheres, select_best_bands
 from pipeline.georeferencing.stream_extraction import check_stream_images
-from pipeline.orientation.oriented_tables import admit_without_position
 from pipeline.orientation.timing.video_timing import align_videos
 from pipeline.readers import _side_files
 from pipeline.readers._folder_walk import without_doubles
@@ -429,19 +427,19 @@ def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader
     assignment = assign_marks(records, marks)
     placed = georeference(records, streams, {}, marks=assignment.mark_by_photo)
     records = _accept_missing_poses(placed.records, positions=False)
-    found = build_tables(records, marks, root="", height_datum=AUTO, geoid=None, assignment=assignment)
+    found = locate_photos(records, assignment, root="", height_datum=AUTO, geoid=None)
     frames = found.frames
     if sum(not record.image_problem for record in records) >= _LEAST_TO_ORIENT:
-        frames = admit_without_position(frames, found.records, has_log=any(line.track for line in streams))
-    usable = list(compress(records, frames.column("usable").to_pylist()))
+        frames = admit_unplaced_frames(frames, found.records, has_log=any(line.track for line in streams))
+    usable = [record for record, frame in zip(records, frames, strict=True) if frame.usable]
     if len(usable) < max(_LEAST_PHOTOS, (1.0 - MAX_FAILED_SHARE) * len(records)):
         return _explain_too_few(records, frames, has_logs=bool(logs)), [], []
-    frames = frames.filter(frames.column("usable"))
-    centres_m = numpy_columns(frames, ("east_m", "north_m", "up_m"))
+    frames = [frame for frame in frames if frame.usable]
+    centres_m = np.array([frame.centre_m for frame in frames])
     has_position = np.isfinite(centres_m).all(axis=1)
     # NaN unless all have a position.
     extent_m = float(np.linalg.norm(np.ptp(centres_m, axis=0)))
-    height_m = float(np.median(np.nan_to_num(numpy_column(frames, "above_takeoff_m"))))
+    height_m = float(np.median([frame.above_takeoff_m or 0.0 for frame in frames]))
     if extent_m < (_LOCAL_HOVER_M if usable[0].local_m else max(_HOVER_M, _HOVER_SHARE * height_m)):
         hover = f"All were taken within {extent_m:.1f} m, which gives no depth"
         return f"missing: photos from different places. {hover}", [], []
@@ -456,7 +454,7 @@ def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader
     return "", unknown, notes if has_position.sum() > 1 else [_NO_POSITIONS.format("photos")]
 
 
-def _explain_too_few(records: Sequence[PhotoRecord], frames: pa.Table, *, has_logs: bool) -> str:
+def _explain_too_few(records: Sequence[PhotoRecord], frames: Sequence[Frame], *, has_logs: bool) -> str:
     readable = [record for record in records if not record.image_problem]
     if len(readable) < _LEAST_PHOTOS:
         return f"missing: at least {_LEAST_PHOTOS} usable photos"
@@ -464,7 +462,7 @@ def _explain_too_few(records: Sequence[PhotoRecord], frames: pa.Table, *, has_lo
         return f"missing: positions of the photos, or at least {_LEAST_TO_ORIENT} photos to find them from"
     if len(readable) < _LEAST_TO_ORIENT and any(record.position and not record.attitude for record in readable):
         return f"missing: attitudes of the photos, or at least {_LEAST_TO_ORIENT} photos to find them from"
-    problems = Counter(row["problem"] for row in frames.select(["usable", "problem"]).to_pylist() if not row["usable"])
+    problems = Counter(frame.problem for frame in frames if not frame.usable)
     return f"not ready: {problems.total()} of {len(records)} photos are not usable: {problems.most_common(1)[0][0]}"
 
 

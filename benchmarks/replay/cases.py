@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
+from dataclasses import replace
 
 import numpy as np
-import pyarrow as pa
 
-from pipeline.flight import camera_pose_row, capture_order
-from pipeline.geometry.poses import CameraPose
-from pipeline.geometry.rotations import rotation_from_quaternion, rotation_from_vector
-from pipeline.orientation.lens_checks import Row
-from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA
+from pipeline.flight import rank_by_capture
+from pipeline.geometry.rotations import quaternion_from_rotation, rotation_from_quaternion, rotation_from_vector
+from pipeline.georeferencing._logged_flight import Frame, LoggedFlight, PositionSource
+from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, CameraCalibration
 
-_POSITION = ("east_m", "north_m", "up_m", "latitude_deg", "longitude_deg", "height_m")
-_QUATERNION = ("qw", "qx", "qy", "qz")
+_Frames = list[Frame]
+_NO_POSITION = np.full(3, np.nan)
+_NO_ATTITUDE = np.full(4, np.nan)
 
 _FLIGHTS = "weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer caliterra copr orbit substation"
 _SAMPLES = "solar tower lund halt monstree kitchen berlin room"
@@ -34,58 +33,58 @@ ROWS = tuple(f"rows{seed}-{('rtk', 'plain', 'none')[seed % 3]}" for seed in rang
 RENDERED = ("park", "park,bare", "orchard", "street", "fisheye", *ROWS[:9])
 
 
-def _turn_yaw(frames: Sequence[Row], _: Sequence[Row]) -> None:
+def _turn_yaw(frames: _Frames) -> _Frames:
     turn = rotation_from_vector(np.radians([0.0, 0.0, 53.0]))
-    for row in frames:
-        rotation = turn @ rotation_from_quaternion(np.array([row[column] for column in _QUATERNION]))
-        row.update(camera_pose_row(CameraPose(rotation, np.array([row[column] for column in _POSITION[:3]]))))
+    turned = (quaternion_from_rotation(turn @ rotation_from_quaternion(frame.q_wxyz)) for frame in frames)
+    return [replace(frame, q_wxyz=q_wxyz) for frame, q_wxyz in zip(frames, turned, strict=True)]
 
 
-def _blur_positions(frames: Sequence[Row], _: Sequence[Row]) -> None:
+def _blur_positions(frames: _Frames) -> _Frames:
     """Removes the attitudes, and gives the positions a stated noise of 30 m."""
     rng = np.random.default_rng(0)
-    for row in frames:
-        row.update(dict.fromkeys(_QUATERNION))
-        for column in _POSITION[:3]:
-            row.update({column: rng.normal(row[column], 30.0), f"sigma_{column}": 30.0, f"own_sigma_{column}": 30.0})
+    noise_m = np.full(3, 30.0)
+    return [
+        replace(
+            frame,
+            centre_m=rng.normal(frame.centre_m, noise_m),
+            q_wxyz=_NO_ATTITUDE,
+            sigmas=np.append(noise_m, frame.sigmas[3:]),
+            own_sigmas=np.append(noise_m, frame.own_sigmas[3:]),
+        )
+        for frame in frames
+    ]
 
 
-def _remove_poses(frames: Sequence[Row], _: Sequence[Row]) -> None:
-    for row in frames:
-        row.update(dict.fromkeys((*_POSITION, *_QUATERNION)))
+def _remove_poses(frames: _Frames) -> _Frames:
+    return [replace(frame, centre_m=_NO_POSITION, geodetic=_NO_POSITION, q_wxyz=_NO_ATTITUDE) for frame in frames]
 
 
-def _shuffle_times(frames: Sequence[Row], _: Sequence[Row]) -> None:
-    times = [row["time"] for row in frames]
-    for row, other in zip(frames, np.random.default_rng(0).permutation(len(frames)), strict=True):
-        row["time"] = times[other]
+def _shuffle_times(frames: _Frames) -> _Frames:
+    others = np.random.default_rng(0).permutation(len(frames))
+    return [replace(frame, time_ns=frames[other].time_ns) for frame, other in zip(frames, others, strict=True)]
 
 
-def _walk_positions(frames: Sequence[Row], _: Sequence[Row]) -> None:
+def _walk_positions(frames: _Frames) -> _Frames:
     """Removes the attitudes, and adds a walk of 3 m per photo that no sigma states, as that of `caliterra`."""
     walk_m = np.cumsum(np.random.default_rng(0).normal(0.0, 3.0, (len(frames), 3)), axis=0)
-    for row, off_m in zip(frames, walk_m, strict=True):
-        row.update(dict.fromkeys(_QUATERNION) | {name: row[name] + off_m[k] for k, name in enumerate(_POSITION[:3])})
+    both = zip(frames, walk_m, strict=True)
+    return [replace(frame, centre_m=frame.centre_m + off_m, q_wxyz=_NO_ATTITUDE) for frame, off_m in both]
 
 
-def _lower_one_photo(frames: Sequence[Row], _: Sequence[Row]) -> None:
-    frames[len(frames) // 2]["up_m"] -= 150.0
+def _lower_one_photo(frames: _Frames) -> _Frames:
+    middle = frames[len(frames) // 2]
+    lowered = replace(middle, centre_m=middle.centre_m - (0.0, 0.0, 150.0))
+    return [lowered if frame is middle else frame for frame in frames]
 
 
-def _pass_positions_on(frames: Sequence[Row], _: Sequence[Row]) -> None:
+def _pass_positions_on(frames: _Frames) -> _Frames:
     """Gives each photo the position of the third after it."""
-    places = [{column: row[column] for column in _POSITION} for row in frames]
-    for row, place in zip(frames, places[3:] + places[:3], strict=True):
-        row.update(place)
+    both = zip(frames, frames[3:] + frames[:3], strict=True)
+    return [replace(frame, centre_m=other.centre_m, geodetic=other.geodetic) for frame, other in both]
 
 
-def _scale_focals(factor: float, sigma: float, _: Sequence[Row], cameras: Sequence[Row]) -> None:
-    for row in cameras:
-        row.update(fx=factor * row["fx"], fy=factor * row["fy"], sigma_focal=max(sigma, row["sigma_focal"]))
-
-
-# Each changes the rows of `frames` and `cameras`.
-_DAMAGES: dict[str, Callable[[Sequence[Row], Sequence[Row]], None]] = {
+# Each gets the frames in order of time.
+_FRAME_DAMAGES: dict[str, Callable[[_Frames], _Frames]] = {
     "yaw": _turn_yaw,
     "vague": _blur_positions,
     "bare": _remove_poses,
@@ -93,9 +92,14 @@ _DAMAGES: dict[str, Callable[[Sequence[Row], Sequence[Row]], None]] = {
     "walk": _walk_positions,
     "altitude": _lower_one_photo,
     "other": _pass_positions_on,
-    "focal": partial(_scale_focals, 1.4, 0.0),
-    "doubtful": partial(_scale_focals, 0.55, DOUBTFUL_FOCAL_SIGMA),
 }
+# A factor for the focal lengths, and their least sigma.
+_LENS_DAMAGES = {"focal": (1.4, 0.0), "doubtful": (0.55, DOUBTFUL_FOCAL_SIGMA)}
+
+
+def _scale_focal(lens: CameraCalibration, factor: float, least_sigma: float) -> CameraCalibration:
+    camera = replace(lens.camera, fx=factor * lens.camera.fx, fy=factor * lens.camera.fy)
+    return replace(lens, camera=camera, sigmas=replace(lens.sigmas, focal=max(least_sigma, lens.sigmas.focal)))
 
 
 def select_photos(words: Sequence[str]) -> slice:
@@ -103,10 +107,16 @@ def select_photos(words: Sequence[str]) -> slice:
     return next((slice(*map(int, word.split("-"))) for word in words if word[0].isdigit()), slice(None))
 
 
-def damage_log(words: Sequence[str], frames: pa.Table, cameras: pa.Table) -> tuple[pa.Table, pa.Table]:
-    """Both tables with the damages that the words name."""
-    rows, lenses = frames.to_pylist(), cameras.to_pylist()
+def damage_log(words: Sequence[str], log: LoggedFlight) -> LoggedFlight:
+    """The flight with the damages that the words name."""
+    frames = sorted(log.frames, key=lambda frame: rank_by_capture(frame.frame_id, frame.time_ns))
+    lenses = log.lenses
     for word in words:
-        if not word[0].isdigit():
-            _DAMAGES[word]([rows[row] for row in capture_order(frames)], lenses)
-    return pa.Table.from_pylist(rows, frames.schema), pa.Table.from_pylist(lenses, cameras.schema)
+        if word in _LENS_DAMAGES:
+            lenses = {name: _scale_focal(lens, *_LENS_DAMAGES[word]) for name, lens in lenses.items()}
+        elif not word[0].isdigit():
+            frames = _FRAME_DAMAGES[word](frames)
+    damaged = {frame.frame_id: frame for frame in frames}
+    frames = [damaged[frame.frame_id] for frame in log.frames]
+    source = PositionSource.TIMED_LOG if "other" in words else log.position_source
+    return replace(log, frames=frames, lenses=lenses, position_source=source)

@@ -10,8 +10,6 @@ import pickle
 import shutil
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
 from unittest import mock
 
@@ -22,18 +20,15 @@ from benchmarks.flights.flight_data import CACHE, FLIGHTS, PROJECT
 from benchmarks.flights.small_sets import write_copy
 from benchmarks.rules.suite import run_command
 from benchmarks.support.photo_sets import shared_folder
-from pipeline.flight import camera_poses_from_table
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
+from pipeline.steps import ingest
 from tests.support.files.tag_damages import write_damaged
 from tests.support.flights import SMALL
 from tests.support.scenes.repeated_rows import FLYING_M, Positions, Rows
 from tests.support.scenes.street_photos import walk_along, write_street
 from tests.support.scenes.survey_photos import write_survey
-
-# The module that calls the orientation. The replay also runs the code of earlier commits.
-ingest = import_module("pipeline.steps.ingest" if find_spec("pipeline.steps") else "stages.ingest")
 
 _SHARED = {
     "park": "cases/flights/solar_park_refused/photos",
@@ -124,6 +119,6 @@ def _read_room(shared: Path) -> TruePoses:
 
 def _read_tags(words: Sequence[str | Path], home: Path) -> TruePoses:
     """The tags of the rendered cases are accurate to 0.15 m, and no run has to agree with them."""
-    with mock.patch.object(ingest, "orient_tables", wraps=ingest.orient_tables) as call:
+    with mock.patch.object(ingest, "reconstruct", wraps=ingest.reconstruct) as call:
         run_command(["run", *words, "--out", home / "run", "--to", "ingest"], home / "log")
-    return TruePoses.of(camera_poses_from_table(call.call_args.args[1]), FLYING_M)
+    return TruePoses.of(call.call_args.args[1].to_flight().logged_poses, FLYING_M)

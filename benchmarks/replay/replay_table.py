@@ -6,6 +6,7 @@ such work has a star. The figures of the commit are kept too.
 "part" is the number of photos in the largest part, and "wrong" counts those of them that are joined wrongly.
 "error" is the RMS distance of its cameras from the truth after a similarity, as a share of the scene's distance.
 "scale" is the error of its size; it is empty for a map without a unit. "?" counts photos that have no truth.
+"same ingest" says that the tables of that stage have the same values, to the last digit.
 """
 
 from __future__ import annotations
@@ -28,14 +29,15 @@ from pipeline.engine.verdict import Verdict
 
 limit_threads()
 
-from benchmarks.flights.flight_data import PROJECT  # noqa: E402 - after the threads are limited
+from benchmarks.flights.flight_data import CACHE, PROJECT  # noqa: E402 - after the threads are limited
 from benchmarks.replay.cases import REAL, RENDERED, ROWS  # noqa: E402
 from benchmarks.replay.photo_sets import is_available, open_set  # noqa: E402
-from benchmarks.replay.scores import replay_case  # noqa: E402
+from benchmarks.replay.scores import digest_ingest, replay_case  # noqa: E402
+from tests.support.real_data import shared_folder  # noqa: E402
 
 _Figures = Mapping[str, float]
 _GROUPS = {"real": REAL, "rendered": RENDERED, "rows": ROWS}
-_PACKAGES = ("pipeline", "schemas", "stages")
+_PACKAGES = ("pipeline", "schemas", "stages", "benchmarks", "tests", "workflows")
 # An error has grown if it does so by this factor, and by this much in per cent: less is the noise of the truth.
 _WORSE, _LEAST_CHANGE = 1.1, 0.02
 
@@ -59,13 +61,19 @@ def _replay(cases: Sequence[str], out: Path, runs: Path, jobs: int) -> Iterator[
         yield from pool.map(partial(replay_case, out=out, runs=runs), cases)
 
 
+def _find_commit(commit: str, out: Path) -> Path:
+    """The folder for its code, its runs and its figures."""
+    return out / "commits" / _git("rev-parse", f"{commit}:pipeline").decode()[:12]
+
+
 def _replay_commit(commit: str, cases: Sequence[str], out: Path, jobs: int) -> dict[str, _Figures]:
-    """The figures of the code of a commit, from this script."""
-    code = out / "commits" / _git("rev-parse", f"{commit}:pipeline").decode()[:12]
+    """The figures of the code of a commit, from its own version of this script."""
+    code = _find_commit(commit, out)
     kept = code / "figures.json"
     if not code.exists():
         with tarfile.open(fileobj=io.BytesIO(_git("archive", commit, *_PACKAGES))) as archive:
             archive.extractall(code, filter="data")
+        (code / CACHE.name).symlink_to(CACHE, target_is_directory=True)
         # Compiled loops whose source differs are ignored.
         for file in PROJECT.glob("pipeline/**/__pycache__/*.bin"):
             (folder := code / file.parent.relative_to(PROJECT)).mkdir(parents=True, exist_ok=True)
@@ -74,8 +82,8 @@ def _replay_commit(commit: str, cases: Sequence[str], out: Path, jobs: int) -> d
         for name in dict.fromkeys(case.partition(",")[0] for case in missing):
             open_set(name, out)
         words = ["-P", "-m", __spec__.name, *missing, "--out", str(out), "--jobs", str(jobs), "--save", str(kept)]
-        path = os.pathsep.join(map(str, (code, PROJECT)))
-        subprocess.run([sys.executable, *words], env=os.environ | {"PYTHONPATH": path}, check=True)
+        folders = {"PYTHONPATH": str(code), "EPITRANSFER_SHARED": str(shared_folder())}
+        subprocess.run([sys.executable, *words], env=os.environ | folders, check=True)
     return _load(kept)
 
 
@@ -93,15 +101,20 @@ def _describe(figures: _Figures) -> str:
     return f"{part:>9} {figures['wrong'] or '':>5} {error:>7} {scale:>7} {cost:>7} {verdict:8}"
 
 
-def _print_table(cases: Sequence[str], now: Iterator[_Figures], before: Mapping[str, _Figures], commit: str) -> int:
+def _print_table(
+    cases: Sequence[str], now: Iterator[_Figures], before: Mapping[str, _Figures], commit: str, out: Path
+) -> int:
     """Returns the number of cases that are worse."""
     heading = f"{'part':>9} wrong error % scale %  CPU s  verdict "
     print(f"{'':26}{'now':^48} | {commit:^48}\n{'case':26}{heading} | {heading}")
     rows, worse = [], 0
+    folders = out / "runs", _find_commit(commit, out) / "runs"
     for case, figures in zip(cases, now, strict=True):
         rows.append(figures)
         worse += (mark := is_worse(figures, before[case]))
-        print(f"{case:26}{_describe(figures)} | {_describe(before[case])}{'  worse' * mark}", flush=True)
+        is_same = len({digest_ingest(runs / case) for runs in folders}) == 1
+        remarks = "  same ingest" * is_same + "  worse" * mark
+        print(f"{case:26}{_describe(figures)} | {_describe(before[case])}{remarks}", flush=True)
     both = rows, [before[case] for case in cases]
     sums = ({key: sum(row[key] for row in some) for key in ("part", "wrong", "CPU s")} for some in both)
     print(f"{'all':26}{' | '.join(map(_describe, sums))}\n{worse} of {len(cases)} cases are worse")
@@ -126,7 +139,7 @@ def main() -> int:
             options.save.write_text(json.dumps(_load(options.save) | {case: figures}), encoding="utf-8")
         return 0
     before = _replay_commit(options.beside, cases, out, options.jobs)
-    return int(_print_table(cases, _replay(cases, out, out / "runs", options.jobs), before, options.beside) > 0)
+    return int(_print_table(cases, _replay(cases, out, out / "runs", options.jobs), before, options.beside, out) > 0)
 
 
 if __name__ == "__main__":

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
+import hashlib
 import shutil
 import statistics
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import numpy as np
-import pyarrow as pa
 import pyarrow.parquet as pq
 from filelock import FileLock
 
 from benchmarks.replay.cases import damage_log, select_photos
-from benchmarks.replay.photo_sets import TruePoses, ingest, open_set
+from benchmarks.replay.photo_sets import TruePoses, open_set
 from benchmarks.rules.suite import run_command
 from pipeline.depth.estimation import label_parts
 from pipeline.engine.facts import require
@@ -29,15 +30,16 @@ from pipeline.flight import camera_poses_from_table
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.robust_fit import best_rotation
-from pipeline.orientation.lens_choice import orient_best_lens
-from pipeline.orientation.log_checks import PositionSource
+from pipeline.georeferencing._logged_flight import LoggedFlight
+from pipeline.orientation._lens_revision import OrientedFlight, reconstruct
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
-from pipeline.orientation.oriented_tables import OrientedTables, orient_tables
 from pipeline.orientation.view_graph import ViewGraph
-from pipeline.readers.photos.photo_records import PhotoRecord
+from pipeline.steps import ingest
+from pipeline.steps._recordings import Recordings, read_recordings
 
 # A photo is joined wrongly if it is off by this share of the scene's distance, or its optical axis by this angle.
 _WRONG_SHARE, _WRONG_DEG = 0.15, 10.0
+_INGEST_TABLES = ("frames", "cameras", "first_poses", "first_cameras", "overlaps", "tie_matches", "tie_points")
 
 
 def _map_case(case: str, out: Path, run: Path, options: OrientationOptions) -> dict[str, float]:
@@ -47,20 +49,18 @@ def _map_case(case: str, out: Path, run: Path, options: OrientationOptions) -> d
     cache = out / name / "cache"
     (cache / "matches").mkdir(parents=True, exist_ok=True)
 
-    def orient_some(context: Any, records: Sequence[PhotoRecord], orient: Any) -> Any:
-        return orient_best_lens(context, records[select_photos(words)], orient)
+    def read_some(*arguments: Any) -> Recordings:
+        recordings = read_recordings(*arguments)
+        return replace(recordings, photos=recordings.photos[select_photos(words)])
 
-    def orient_damaged(work: Work, frames: pa.Table, cameras: pa.Table, *more: Any) -> OrientedTables:
-        images, origin, problems, _, source, *rest = more
-        source = PositionSource.TIMED_LOG if "other" in words else source
-        tables = damage_log(words, frames, cameras)
-        return orient_tables(work, *tables, images, origin, problems, options, source, *rest)
+    def reconstruct_damaged(work: Work, log: LoggedFlight, options: OrientationOptions) -> OrientedFlight:
+        return reconstruct(work, damage_log(words, log), options)
 
     shutil.rmtree(run, ignore_errors=True)
     files = len(list(cache.rglob("*")))
     start_s = time.process_time()
     with (
-        mock.patch.multiple(ingest, orient_best_lens=orient_some, orient_tables=orient_damaged),
+        mock.patch.multiple(ingest, read_recordings=read_some, reconstruct=reconstruct_damaged),
         mock.patch.object(Context, "cache", cache),
         mock.patch.object(ViewGraph, "_kept", cache / "matches"),
     ):
@@ -90,14 +90,23 @@ def replay_case(case: str, out: Path, runs: Path, options: OrientationOptions = 
     return cost | score_map(runs / case, _find_truth(case, out, runs))
 
 
+def digest_ingest(run: Path) -> str:
+    """Names the values in the tables of `ingest`; empty if it has refused the photos."""
+    digest = hashlib.sha256()
+    files = [run / f"{name}.parquet" for name in _INGEST_TABLES]
+    if not all(file.exists() for file in files):
+        return ""
+    for file in files:
+        digest.update(repr(pq.read_table(file).to_pydict()).encode())
+    return digest.hexdigest()
+
+
 def _read_largest_part(run: Path) -> dict[str, CameraPose]:
     """The refined poses of the mapped photos that the adjustment has joined."""
     counts = count_rows(run / "depths", ("pair_id", "method", "kept"))
     pairs = pq.read_table(run / "pairs.parquet").to_pylist()
     kept = {(row["ref_frame_id"], row["src_frame_id"]): counts[row["pair_id"], "epitransfer", True] for row in pairs}
-    # Earlier commits have no joints.
-    joints = RunFolder(run).facts.refine.to_json().get("joints")
-    part_of = label_parts(kept, joints) if joints else label_parts(kept)
+    part_of = label_parts(kept, RunFolder(run).facts.refine.joints)
     largest = statistics.mode(part_of.values() or [0])
     poses = camera_poses_from_table(pq.read_table(run / "poses.parquet"))
     return {name: poses[name] for name, part in part_of.items() if part == largest}

@@ -12,10 +12,10 @@ from pipeline._released.work import orient_frames
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
+from pipeline.georeferencing._located_photos import admit_without_attitude
 from pipeline.georeferencing.ingest_tables import IngestTables
 from pipeline.orientation.log_checks import SOURCE
 from pipeline.orientation.model import orient_photos
-from pipeline.orientation.oriented_tables import admit_without_attitude
 from pipeline.orientation.view_graph import split_parts
 from pipeline.readers.photos.dji_tags import PhotoAttitude
 from pipeline.readers.photos.photo_records import PhotoRecord

@@ -10,6 +10,7 @@ from typing import Any, cast
 
 import pyarrow as pa
 
+from pipeline._released.ingest_rows import orient_tables
 from pipeline.engine.executors import Executor, SerialExecutor
 from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.stage import Context
@@ -22,7 +23,7 @@ from pipeline.fusion.tile_fusion import FusionCounts, FusionLimits
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats
 from pipeline.images.image_files import image_files
-from pipeline.orientation.oriented_tables import OrientedTables, orient_tables
+from pipeline.orientation.oriented_tables import OrientedTables
 from pipeline.points.stac import TileFile
 
 # Applies a function to items; also gets their name and number.

@@ -78,6 +78,7 @@ class ClockChoice:
 
     chosen: tuple[ClockCandidate, ...]  # one for each log of the flight, best first; empty if the choice is ambiguous
     reason: str = ""  # names the rivals of a close or ambiguous choice
+    has_rivals: bool = False  # whether the matches between the photos could change it
 
 
 def choose_clock(
@@ -107,14 +108,14 @@ def choose_clock(
     for k, one in enumerate(close):
         rivals = [j for j, other in enumerate(close) if j != k and _competes(one, other, strong)]
         if rivals and np.all(lead[k, rivals] >= MARGIN):
-            return ClockChoice(_logs_of_flight(one, candidates, logs), _describe_runner_up(one, close[rivals[0]]))
+            return ClockChoice(_logs_of_flight(one, candidates, logs), _describe_runner_up(one, close[rivals[0]]), True)
     # Between the events of one flight, a vaguer time with an honest sigma is better than none.
     for one in sorted(candidates, key=lambda one: -one.match.evidence):
         is_near = any(abs(one.match.offset_s - c.match.offset_s) < 3.0 * one.match.offset_sigma_s for c in close)
         if is_near and one not in strong and all(_is_same_flight(one.streams, c.streams) for c in close):
-            return ClockChoice(_logs_of_flight(one, [one], logs))
+            return ClockChoice(_logs_of_flight(one, [one], logs), has_rivals=True)
     untried = "" if pair_errors else "; a run also compares the content of the photos, which may decide"
-    return ClockChoice((), _describe_rivals(best, close[1 + int(np.argmin(lead[0, 1:]))]) + untried)
+    return ClockChoice((), _describe_rivals(best, close[1 + int(np.argmin(lead[0, 1:]))]) + untried, has_rivals=True)
 
 
 def _describe_rivals(one: ClockCandidate, other: ClockCandidate) -> str:

@@ -9,11 +9,14 @@ from dataclasses import asdict
 from functools import partial
 from pathlib import PurePosixPath
 
+import pyarrow.compute as pc
+
 from pipeline.engine.facts import IngestFacts, Origin, PlacedBy
 from pipeline.engine.progress import format_length, list_first, pluralize
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geodesy.vertical_datums import UNKNOWN
 from pipeline.georeferencing._blended_days import describe_blended_days
+from pipeline.georeferencing._located_photos import LocatedPhotos
 from pipeline.georeferencing.ingest_tables import IngestTables
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos
@@ -26,7 +29,7 @@ _CHECKING_POINTS = 4
 _join_first = partial(list_first, separator="; ")
 
 
-def collect_facts(found: IngestTables, placed: GeoreferencedPhotos, root: str) -> IngestFacts:
+def collect_facts(found: LocatedPhotos | IngestTables, placed: GeoreferencedPhotos, root: str) -> IngestFacts:
     """The facts that are known before the photos are oriented."""
     source = found.heights.source_datum
     sources = Counter(record.time_source for record in placed.records if record.time_source)
@@ -45,7 +48,7 @@ def collect_facts(found: IngestTables, placed: GeoreferencedPhotos, root: str) -
     )
 
 
-def _count_position_sources(found: IngestTables) -> dict[str, int]:
+def _count_position_sources(found: LocatedPhotos | IngestTables) -> dict[str, int]:
     """The number of usable photos by the source of their positions, most frequent first."""
     names = {
         PositionTrust.TAGS: "the tags",
@@ -72,8 +75,8 @@ def list_problems(
             f"{pluralize(len(spare), 'exposure')} in the log without a photo: {_join_first(spare)}. "
             "This does not change the positions of the photos."
         )
-    if unusable := [frame for frame in found.frames.to_pylist() if not frame["usable"]]:
-        first = f"{unusable[0]['image']}: {unusable[0]['problem']}"
+    if unusable := found.frames.filter(pc.invert(found.frames.column("usable"))):
+        first = f"{unusable.column('image')[0]}: {unusable.column('problem')[0]}"
         yield f"{len(unusable)} of {found.frames.num_rows} photos are not usable, for example {first}"
     for note, records in group_notes(photos_with_notes(found, placed)).items():
         yield f"{pluralize(len(records), 'photo')}, such as {records[0].frame_id}: {note}"

@@ -12,6 +12,8 @@ import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.progress import format_length, pluralize
+from pipeline.geometry.arrays import Floats
+from pipeline.georeferencing._clock_tests import PairRays, can_test_clock, measure_pair_errors, refine_clock_offset
 from pipeline.georeferencing._named_rows import find_rows
 from pipeline.georeferencing.camera_clock import (
     STAMP_SIGMA_S,
@@ -26,7 +28,7 @@ from pipeline.georeferencing.camera_clock import (
     photo_times,
 )
 from pipeline.georeferencing.camera_pose import check_gimbal_against_mount
-from pipeline.georeferencing.clock_choice import ClockCandidate, PairErrors, choose_clock, describe_clock
+from pipeline.georeferencing.clock_choice import ClockCandidate, ClockChoice, PairErrors, choose_clock, describe_clock
 from pipeline.georeferencing.exposure_marks import apply_mark
 from pipeline.georeferencing.lever_arms import PositionsOf
 from pipeline.georeferencing.log_streams import LogStreams, select_gimbal
@@ -40,6 +42,9 @@ from pipeline.readers.photos.photo_records import PhotoRecord
 _SAME_CLOCK_S, _FEWEST_FOR_NEW_CLOCK = 10.0, 8
 # A glitch spoils the photos within this time.
 _GLITCH_NS = 10_000_000_000
+
+PhotoMatches = Mapping[tuple[str, ...], Sequence[PairRays]]
+"""The matches among some photos in order of time, by their locations."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +63,9 @@ class GeoreferencedPhotos:
     logs: Sequence[LogStreams]
     stamps: Mapping[str, LogStamp]  # times of images that come from a log, by location
     clock_offset_s: float | None  # from the user
-    # Corrects an offset that neither the user, nor events, nor positions confirm
-    correct_clock: Callable[[PhotoTimes, LogStreams, ClockMatch], ClockMatch] | None = None
+    correct_clock: Callable[[PhotoTimes, LogStreams, ClockMatch], ClockMatch] | None = (
+        None  # only for released programs
+    )
     clocks: list[Mapping[str, Any]] = field(default_factory=list)  # rows of the table `clocks` for the cameras
     notes: dict[str, None] = field(default_factory=dict)
     # Exposures without a photo and photos without a file, for the manifest
@@ -67,13 +73,16 @@ class GeoreferencedPhotos:
     used: set[str] = field(default_factory=set)  # logs that gave an image a pose
     marks: Mapping[str, ExposureMark] = field(default_factory=dict)  # by location of the photo
     unplaced: set[str] = field(default_factory=set)  # photos whose problem says why no log placed them
-    pair_errors: PairErrors | None = None  # Decides between logs or offsets that fit equally well
+    pair_errors: PairErrors | None = None  # only for released programs
     sound_clocks: dict[str, None] = field(default_factory=dict)  # a sentence on each; `notes` has the doubtful ones
     positions_of: PositionsOf = "auto"
     as_read: dict[str, PhotoRecord] = field(default_factory=dict)
     offers: dict[str, list[Offer]] = field(default_factory=lambda: defaultdict(list))  # beside the tags
     choices: Sequence[PoseChoice] = ()
     refusals: dict[str, str] = field(default_factory=dict)  # why a log does not fit the photos
+    matches: PhotoMatches | None = None  # None if photos cannot be matched
+    # Photos whose matches would decide their times, and are missing. The result is only final without such photos.
+    unmatched: list[PhotoTimes] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         if not self.as_read:
@@ -163,7 +172,7 @@ class GeoreferencedPhotos:
             candidates = _drop_other_clocks(known, candidates)
             if not candidates:
                 break
-            choice = choose_clock(photos, candidates, logs, expect_offset(photos, stated_s, known_s), self.pair_errors)
+            choice = self._choose_clock(photos, candidates, logs, expect_offset(photos, stated_s, known_s))
             if not choice.chosen:
                 ambiguity = choice.reason
                 break
@@ -178,13 +187,43 @@ class GeoreferencedPhotos:
         refused = [ambiguity] if ambiguity else refused
         is_spare = all(one.log.repeats_tags for one in self.logs) and all(one.position for one in group)
         is_needed = not (stamped or is_spare or all(one.placed_by_log for one in group))
-        if refused and len(waiting) == len(group) and is_needed:
+        if refused and len(waiting) == len(group) and is_needed and not self.unmatched:
             raise _clock_mismatch_error(clock, self._times(group).records, self.logs, refused)
         # Frames of one video without a matching log are no error, because other videos may work.
         reason = "; ".join(refused) if stamped or ambiguity else ""
         for record in waiting:
             self._mark_unplaced(record, reason or ("no log covers its time" if self.clocks else ""))
         self._choose()
+
+    def _choose_clock(
+        self,
+        photos: PhotoTimes,
+        candidates: Sequence[ClockCandidate],
+        logs: Sequence[LogStreams],
+        expected: tuple[float, float] | None,
+    ) -> ClockChoice:
+        choice = choose_clock(photos, candidates, logs, expected, self.pair_errors)
+        if not choice.has_rivals or self.matches is None or (pairs := self._find_matches(photos)) is None:
+            return choice
+
+        def measure(_: PhotoTimes, rivals: Sequence[ClockCandidate]) -> Floats:
+            return np.array([measure_pair_errors(pairs, rival.streams, rival.match) for rival in rivals])
+
+        return choose_clock(photos, candidates, logs, expected, measure)
+
+    def _correct_clock(self, photos: PhotoTimes, streams: LogStreams, match: ClockMatch) -> ClockMatch:
+        """For an offset that neither the user, nor events, nor positions confirm."""
+        if self.correct_clock:
+            return self.correct_clock(photos, streams, match)
+        if self.matches is None or not can_test_clock(streams, match):
+            return match
+        return refine_clock_offset(self._find_matches(photos) or (), streams, match)
+
+    def _find_matches(self, photos: PhotoTimes) -> Sequence[PairRays] | None:
+        pairs = (self.matches or {}).get(list_locations(photos))
+        if pairs is None:
+            self.unmatched.append(photos)
+        return pairs
 
     def _assign_flight(
         self, clock: str, photos: PhotoTimes, chosen: Sequence[ClockCandidate], doubts: Sequence[str]
@@ -199,8 +238,8 @@ class GeoreferencedPhotos:
             streams, doubt = select_gimbal(streams, match.events if np.any(match.event >= 0) else None)
             if doubt:
                 self.notes[doubt] = None
-            if self.correct_clock and self.clock_offset_s is None and not match.anchors and not photos.from_log:
-                match = self.correct_clock(photos, streams, match)
+            if self.clock_offset_s is None and not match.anchors and not photos.from_log:
+                match = self._correct_clock(photos, streams, match)
             if len(self.logs) > 1 + photos.from_log:
                 match = replace(match, method=f"{PurePosixPath(streams.log.name).name}: {match.method}")
             self.clocks.append(_clock_row(clock, streams, match))
@@ -268,8 +307,12 @@ def georeference(
     marks: Mapping[str, ExposureMark] | None = None,
     pair_errors: PairErrors | None = None,
     positions_of: PositionsOf = "auto",
+    matches: PhotoMatches | None = None,
 ) -> GeoreferencedPhotos:
-    """Gives each photo the best time and pose of its tags, its mark and the logs; or the reason why it has none."""
+    """Gives each photo the best time and pose of its tags, its mark and the logs; or the reason why it has none.
+
+    With `matches`, the content of the photos decides doubtful times. The result names the photos that these lack.
+    """
     by_location = {record.location: record for record in records}
     if clock_offset_s is not None and not any(record.time_source in UTC_TIME_SOURCES for record in records):
         # The camera and the app are in one time zone.
@@ -283,6 +326,7 @@ def georeference(
         marks=marks or {},
         pair_errors=pair_errors,
         positions_of=positions_of,
+        matches=matches,
     )
     for number, streams in enumerate(logs):
         if streams.track is not None:
@@ -295,6 +339,11 @@ def georeference(
     if positions_of != "auto" and not any(one.is_processed for some in photos.offers.values() for one in some):
         photos.notes["ingest.positions_of is not used: no list and no PPK solution has these photos"] = None
     return photos
+
+
+def list_locations(photos: PhotoTimes) -> tuple[str, ...]:
+    """Their key in `PhotoMatches`."""
+    return tuple(record.location for record in photos.records)
 
 
 def _drop_other_clocks(known: ClockCandidate | None, candidates: Sequence[ClockCandidate]) -> list[ClockCandidate]:

@@ -10,7 +10,6 @@ from functools import partial
 from pathlib import Path
 
 import numpy as np
-import pyarrow as pa
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.progress import pluralize
@@ -55,36 +54,38 @@ class _Pattern:
     uses: tuple[_Use, ...]
 
 
-def apply_masks(
-    work: Work, frames: pa.Table, cameras: pa.Table, images: Mapping[str, ImageFile], masks: MaskFiles, root: str,
-    folder: Path, orientations: Mapping[str, int] | None = None,
-) -> tuple[pa.Table, list[str]]:  # fmt: skip
-    """The frames with the masks in their `fixed_pattern`, and warnings.
+@dataclass(frozen=True, slots=True)
+class MaskedPhoto:
+    """A photo that may get a mask."""
 
-    `root` is the folder of the photos. `folder` is `images` of the run, and gets the files. `orientations` are the
-    EXIF tags of the frames.
+    file: ImageFile
+    size: _Size  # width and height
+    orientation: int = 1  # its EXIF tag
+
+
+def add_masks(
+    work: Work, paths: Mapping[str, str], photos: Mapping[str, MaskedPhoto], masks: MaskFiles, root: str, folder: Path
+) -> tuple[dict[str, str], list[str]]:
+    """The new `fixed_pattern` of each of the usable `photos` that has a mask, by frame; and warnings.
+
+    `paths` lead from the folder `root` to the images of all frames. `folder` is `images` of the run; it gets the files.
     """
     if not masks.files:
-        return frames, []
-    rows = frames.select(["frame_id", "image", "camera_id", "fixed_pattern"]).to_pylist()
-    lenses = {one["camera_id"]: (one["width"], one["height"]) for one in cameras.to_pylist()}
-    sizes = {row["frame_id"]: lenses[row["camera_id"]] for row in rows if row["frame_id"] in images}
-    tags = {name: (orientations or {}).get(name, 1) for name in sizes}
-    own, unused = _assign_to_photos({row["frame_id"]: row["image"] for row in rows}, masks, root)
+        return {}, []
+    sizes = {name: photo.size for name, photo in photos.items()}
+    tags = {name: photo.orientation for name, photo in photos.items()}
+    own, unused = _assign_to_photos(paths, masks, root)
     shared = _assign_to_cameras([file for file in unused if file in masks.single], sizes, tags)
     jobs = {}
-    for name, size in sizes.items():
-        if some := (*(_Mask(file, (tags[name], 1)) for file in own.get(name, ())), *shared[size]):
-            jobs[name] = images[name].pattern, size, some
+    for name, photo in photos.items():
+        named = [_Mask(file, (photo.orientation, 1)) for file in own.get(name, ())]
+        if some := (*named, *shared[photo.size]):
+            jobs[name] = photo.file.pattern, photo.size, some
     distinct = list(dict.fromkeys(jobs.values()))
     stored = dict(zip(distinct, work.map_each(partial(_store, folder), distinct, "masks"), strict=True))
     patterns = {name: stored[job] for name, job in jobs.items()}
-    names = [
-        RUN_IMAGES + patterns[row["frame_id"]].name if row["frame_id"] in jobs else row["fixed_pattern"] for row in rows
-    ]
-    index = frames.schema.get_field_index("fixed_pattern")
-    frames = frames.set_column(index, frames.schema.field(index), pa.array(names, pa.string()))
-    return frames, [*_list_warnings(patterns, [file for file in unused if file not in masks.single])]
+    warnings = _list_warnings(patterns, [file for file in unused if file not in masks.single])
+    return {name: RUN_IMAGES + pattern.name for name, pattern in patterns.items()}, list(warnings)
 
 
 def _list_warnings(patterns: Mapping[str, _Pattern], unused: Sequence[str]) -> Iterator[str]:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 import numpy as np
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import pluralize
 from pipeline.geometry.poses import CameraPose
+from pipeline.georeferencing._logged_flight import Frame
 from pipeline.orientation.model import Orientation
 from pipeline.orientation.parts import NOT_MOVED, has_pose, stack_poses
 
@@ -19,7 +19,7 @@ _HOVER_SHARE = 0.05
 _IMITATED_SHARE = 0.25
 
 
-def check_baseline(frames: Sequence[Mapping[str, Any]], found: Orientation) -> None:
+def check_baseline(frames: Sequence[Frame], found: Orientation) -> None:
     """Raises an error if the camera did not move. With whole poses in the log, `pair` decides that."""
     flight = found.flight
     if flight.first_poses:
@@ -38,10 +38,10 @@ def check_baseline(frames: Sequence[Mapping[str, Any]], found: Orientation) -> N
         )
 
 
-def _is_logged_hover(frames: Sequence[Mapping[str, Any]], found: Orientation) -> bool:
+def _is_logged_hover(frames: Sequence[Frame], found: Orientation) -> bool:
     """A receiver may repeat an old fix, and a wall may be near. The model then shows a long baseline."""
     first = found.flight.first_poses
-    height_m = np.median([frame["above_takeoff_m"] or 0.0 for frame in frames if frame["frame_id"] in first])
+    height_m = np.median([frame.above_takeoff_m or 0.0 for frame in frames if frame.frame_id in first])
     distance = np.median([pose.distance_m for pose in first.values()])
     is_logged = _measure_extent(found.flight.logged_poses) < _HOVER_SHARE * height_m
     return bool(is_logged and _measure_extent(first) < _IMITATED_SHARE * distance)

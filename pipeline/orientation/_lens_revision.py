@@ -2,119 +2,87 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
-
-import pyarrow as pa
+from collections.abc import Sequence
+from dataclasses import dataclass
 
 from pipeline.engine.work import Work
-from pipeline.flight import Flight, PhotoTags, capture_order, remove_geoid_slope
-from pipeline.images.image_files import ImageFile
+from pipeline.georeferencing._logged_flight import LoggedFlight
 from pipeline.orientation._hover import check_baseline
+from pipeline.orientation._lens_changes import LensChange, apply_lens_changes
+from pipeline.orientation._log_support import LogSupport
 from pipeline.orientation._pilot import orient_pilot
-from pipeline.orientation.lens_checks import ReadUnit, Row, revise_lens_models, revise_lenses, separate_turned_photos
+from pipeline.orientation.lens_checks import (
+    KnownScale,
+    check_lens_models,
+    check_lenses,
+    find_turned_photos,
+    is_fisheye_by_name,
+)
 from pipeline.orientation.log_checks import judge_log
-from pipeline.orientation.model import Orientation, orient_again, orient_photos
+from pipeline.orientation.model import Orientation, OrientedModel, orient_again, orient_photos
 from pipeline.orientation.options import OrientationOptions
-from pipeline.orientation.zoom import separate_zoomed_photos
-from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
-from schemas import CAMERAS, FRAMES
+from pipeline.orientation.zoom import find_zooms
+
+LENS_ROUNDS = 2
+"""Of `revise_lenses`. The first may change the model of a lens, and the second then gives its focal length."""
 
 
 @dataclass(frozen=True, slots=True)
-class OrientationJob:
-    """What stays the same while the lenses change."""
+class OrientedFlight:
+    """A flight, and what its photos say."""
 
-    work: Work
-    images: Mapping[str, ImageFile]
-    tags: Mapping[str, PhotoTags]
-    options: OrientationOptions
-    read_height: Callable[[], float | None]  # The user's height above the ground, m
-    read_unit: ReadUnit
+    log: LoggedFlight  # With the changed lenses
+    oriented: OrientedModel
+    lens_changes: Sequence[LensChange]
 
+    @property
+    def found(self) -> Orientation:
+        """The poses, lenses and tie points."""
+        return self.oriented.result
 
-@dataclass(frozen=True, slots=True)
-class IngestRows:
-    """The rows of `frames` and `cameras`, with a short phrase for each change that the photos have made."""
+    @property
+    def options(self) -> OrientationOptions:
+        """The rules by which it was oriented."""
+        return self.oriented.graph.options
 
-    frames: list[Row]
-    cameras: dict[str, Row]  # By camera_id
-    zooms: tuple[str, ...] = ()
-    replaced: tuple[str, ...] = ()  # Lens models and focal lengths
-
-    @classmethod
-    def of(cls, frames: pa.Table, cameras: pa.Table) -> IngestRows:
-        """The rows as logged."""
-        return cls(frames.to_pylist(), {row["camera_id"]: row for row in cameras.to_pylist()})
-
-    def copy(self) -> IngestRows:
-        """Rows that a check may change."""
-        cameras = {name: dict(row) for name, row in self.cameras.items()}
-        return replace(self, frames=[dict(row) for row in self.frames], cameras=cameras)
-
-    def tabulate(self) -> dict[str, pa.Table]:
-        """Both tables, without the cameras that have no frame."""
-        used = sorted({row["camera_id"] for row in self.frames} & self.cameras.keys())
-        cameras = CAMERAS.from_rows(self.cameras[name] for name in used)
-        return {"frames": FRAMES.from_rows(self.frames), "cameras": cameras}
+    @property
+    def log_support(self) -> LogSupport:
+        """How far its log holds."""
+        return LogSupport.of(self.found, self.options)
 
 
-def orient_with_lenses(job: OrientationJob, rows: IngestRows) -> tuple[Orientation, IngestRows]:
-    """The orientation of the usable frames, and the rows with the lenses that it has."""
-    rows = _try_lenses(job, rows)
-    oriented = orient_photos(job.work, _read_log(job, rows), job.options)
-    check_baseline(rows.frames, oriented.result)
-    # The first test of a lens may change its model. The second then gives its focal length.
-    for check in (_check_turns, _check_zooms, _check_lenses, _check_lenses):
-        if revised := check(job, rows, oriented.result):
-            rows = revised
-            oriented = orient_again(oriented, _read_log(job, rows))
-            check_baseline(rows.frames, oriented.result)
-    return oriented.result, rows
+def reconstruct(work: Work, log: LoggedFlight, options: OrientationOptions) -> OrientedFlight:
+    """Orients the usable frames. Photos that were turned or zoomed get cameras of their own."""
+    changes = _try_lenses(work, log, options)
+    log = apply_lens_changes(log, changes)
+    oriented = orient_photos(work, log.to_flight(), options)
+    check_baseline(log.frames, oriented.result)
+    model = OrientedFlight(log, oriented, changes)
+    model = _adopt(model, find_turned_photos(model.log, judge_log(model.found, options)))
+    return _adopt(model, find_zooms(work, model.log, model.found, options))
 
 
-def _try_lenses(job: OrientationJob, given: IngestRows) -> IngestRows:
-    """The rows with the lens models that a few photos show. The whole flight still decides on the focal lengths."""
-    if not any(map(_is_doubtful, given.cameras.values())):
-        return given
-    pilot = orient_pilot(job.work, _read_log(job, given), job.options)
+def revise_lenses(model: OrientedFlight, scale: KnownScale) -> OrientedFlight:
+    """Replaces the lenses that are guessed or clearly wrong."""
+    return _adopt(model, check_lenses(model.log, model.found, scale, model.options))
+
+
+def _adopt(model: OrientedFlight, changes: Sequence[LensChange]) -> OrientedFlight:
+    if not changes:
+        return model
+    log = apply_lens_changes(model.log, changes)
+    oriented = orient_again(model.oriented, log.to_flight())
+    check_baseline(log.frames, oriented.result)
+    return OrientedFlight(log, oriented, [*model.lens_changes, *changes])
+
+
+def _try_lenses(work: Work, log: LoggedFlight, options: OrientationOptions) -> list[LensChange]:
+    """The lens models that a few photos show. The whole flight still decides on the focal lengths."""
+    if not any(lens.is_guess or is_fisheye_by_name(lens.camera) for lens in log.lenses.values()):
+        return []
+    pilot = orient_pilot(work, log.to_flight(), options)
     if pilot is None:
-        return given
-    rows = given.copy()
-    phrases = revise_lens_models(rows.frames, rows.cameras, pilot, job.options)
+        return []
+    changes = check_lens_models(log, pilot, options)
     # Under one lens, a zoom imitates a distortion.
-    if not phrases or _check_zooms(job, given, pilot):
-        return given
-    return replace(rows, replaced=tuple(phrases))
-
-
-def _is_doubtful(camera: Row) -> bool:
-    """Whether its focal length is a guess, or it is a fisheye only by its maker's name."""
-    is_named_fisheye = camera["model"] == "fisheye" and not any(camera["distortion"])
-    return bool(is_named_fisheye or camera["sigma_focal"] >= GUESSED_FOCAL_SIGMA)
-
-
-def _read_log(job: OrientationJob, rows: IngestRows) -> Flight:
-    """The usable frames in order of time."""
-    tables = rows.tabulate()
-    tables["frames"] = remove_geoid_slope(tables["frames"]).take(capture_order(tables["frames"]))
-    return replace(Flight.from_tables(tables, job.images), photo_tags=job.tags)
-
-
-def _check_turns(job: OrientationJob, given: IngestRows, found: Orientation) -> IngestRows | None:
-    rows = given.copy()
-    is_turned = separate_turned_photos(rows.frames, rows.cameras, judge_log(found, job.options))
-    return rows if is_turned else None
-
-
-def _check_zooms(job: OrientationJob, given: IngestRows, found: Orientation) -> IngestRows | None:
-    rows = given.copy()
-    zooms = separate_zoomed_photos(job.work, rows.frames, rows.cameras, found, job.options)
-    return replace(rows, zooms=tuple(zooms)) if zooms else None
-
-
-def _check_lenses(job: OrientationJob, given: IngestRows, found: Orientation) -> IngestRows | None:
-    rows = given.copy()
-    phrases = revise_lenses(rows.frames, rows.cameras, found, job.options, job.read_height, job.read_unit)
-    has_lost_photos = sum(row["usable"] for row in rows.frames) < len(found.flight.logged_poses)
-    return replace(rows, replaced=(*rows.replaced, *phrases)) if phrases or has_lost_photos else None
+    return [] if changes and find_zooms(work, log, pilot, options) else changes

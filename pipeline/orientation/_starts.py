@@ -13,8 +13,7 @@ import numpy as np
 
 from pipeline.flight import Flight
 from pipeline.geometry.cameras import Camera
-from pipeline.orientation.initial_model import choose_links, position_photos, start_reconstruction
-from pipeline.orientation.model_adjustment import adjust_model
+from pipeline.orientation.initial_model import make_start, start_reconstruction
 from pipeline.orientation.model_checks import measure_unfit_share
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.pose_graph import MISPLACED_SIGMAS
@@ -33,6 +32,8 @@ _AMBIGUOUS_SHARE = 0.25
 _MISLEADING_FOCAL = 0.05
 # A start that has beaten so many rivals stands.
 _MOST_DEFEATS = 2
+# Up to this share, photos or pairs that a start does not explain are single outliers, and no reason for a rival.
+_FEW_SHARE = 0.15
 
 
 def choose_start(graph: ViewGraph, log: Flight) -> Reconstruction:
@@ -44,7 +45,7 @@ def choose_start(graph: ViewGraph, log: Flight) -> Reconstruction:
     best = free
     n_defeated = 0
     for rival, rival_graph in _propose_rivals(graph, free):
-        if _was_misled(rival_graph, rival) and _is_plain(graph, best):
+        if _has_other_focal_length(rival_graph, rival) and _is_plain(graph, best):
             # One lens does not settle if the camera has zoomed.
             break
         # A lead of less than one strong pair is a tie.
@@ -55,7 +56,7 @@ def choose_start(graph: ViewGraph, log: Flight) -> Reconstruction:
         else:
             n_defeated += 1
         # A wrong lens misleads many photos, so another one would not mend a single wrong position.
-        if n_defeated == _MOST_DEFEATS or _is_plain(graph, best, options.other_flight_share):
+        if n_defeated == _MOST_DEFEATS or _is_plain(graph, best, _FEW_SHARE):
             break
     return best
 
@@ -74,7 +75,7 @@ def _needs_rivals(graph: ViewGraph, free: Reconstruction) -> bool:
     has_position = [np.isfinite(pose.centre).all() for pose in free.log.logged_poses.values()]
     if not graph.options.plain_model or free.is_repeated or np.mean(has_position) <= 0.5:
         return False
-    return not _is_plain(graph, free) or _was_misled(graph, free)
+    return not _is_plain(graph, free) or _has_other_focal_length(graph, free)
 
 
 def _propose_rivals(graph: ViewGraph, free: Reconstruction) -> Iterator[tuple[Reconstruction, ViewGraph]]:
@@ -115,22 +116,17 @@ def _fit_to_positions(
     """The adjusted model from the logged baselines, with its graph; None if the positions cannot hold it."""
     own_graph = replace(graph, links=dict(graph.links))
     model = _adjust_at_positions(own_graph, log, cameras)
-    if model and _was_misled(own_graph, model):
+    if model.poses and _has_other_focal_length(own_graph, model):
         model = _adjust_at_positions(own_graph, log, model.cameras)
-    return (model, own_graph) if model and model.poses else None
+    return (model, own_graph) if model.poses else None
 
 
-def _adjust_at_positions(graph: ViewGraph, log: Flight, cameras: Sequence[Camera]) -> Reconstruction | None:
+def _adjust_at_positions(graph: ViewGraph, log: Flight, cameras: Sequence[Camera]) -> Reconstruction:
     """Also fits the links of the graph again, if they have other lenses."""
     if any(camera.fx != photo.camera.fx for camera, photo in zip(cameras, graph.photos, strict=True)):
         graph.update_photos(cameras, {})
         graph.refit(graph.list_links())
-    links = choose_links(graph.list_links(), log, graph.options)
-    calibrated = replace(log, cameras=dict(zip(log.logged_poses, cameras, strict=True)))
-    model = position_photos(calibrated, links, graph.options, logged_lengths=True, run=graph.context.map_each)
-    if 2 * len(model.noise_m) <= len(model.poses):
-        return None
-    return adjust_model(graph.context, replace(model, log=log), links, graph.options)
+    return make_start(graph, log, cameras, use_positions=True)
 
 
 def _is_plain(graph: ViewGraph, model: Reconstruction, overruled_share: float = 0.0) -> bool:
@@ -138,9 +134,9 @@ def _is_plain(graph: ViewGraph, model: Reconstruction, overruled_share: float = 
     options = graph.options
     strong = [link for link in graph.list_links() if link.n_matches >= options.full_vote_matches]
     contradicted_share = max(model.contradicting, measure_unfit_share(model, strong, options))
-    keeps_positions = _keeps_positions(model, overruled_share, options.other_flight_share)
+    keeps_positions = _keeps_positions(model, overruled_share, _FEW_SHARE)
     is_bent = _is_ambiguous(graph) and _measure_bend(model) > POSITION_SHARE
-    return keeps_positions and not is_bent and contradicted_share <= options.other_flight_share
+    return keeps_positions and not is_bent and contradicted_share <= _FEW_SHARE
 
 
 def _keeps_positions(model: Reconstruction, overruled_share: float, unplaced_share: float) -> bool:
@@ -170,7 +166,7 @@ def _list_overruled(model: Reconstruction) -> list[int]:
     ]
 
 
-def _was_misled(graph: ViewGraph, model: Reconstruction) -> bool:
+def _has_other_focal_length(graph: ViewGraph, model: Reconstruction) -> bool:
     """Whether the relative orientations were fitted with another focal length than the model has found."""
     factors = [camera.fx / photo.camera.fx for camera, photo in zip(model.cameras, graph.photos, strict=True)]
     return bool(np.median(np.abs(np.log(factors))) > _MISLEADING_FOCAL)

@@ -1,20 +1,19 @@
-"""Looks for what is fixed in the photos of each camera, and names it in `frames`, so that no matcher sees it."""
+"""Looks for what is fixed in the photos of each camera, so that no matcher sees it."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 import numpy as np
-import pyarrow as pa
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.work import Work
-from pipeline.flight import capture_order, numpy_columns
 from pipeline.geometry.arrays import Bytes, Floats, Ints, Singles
+from pipeline.georeferencing._logged_flight import LoggedFlight
 from pipeline.images import pattern_search as search
 from pipeline.images.cache import read_luminance
 from pipeline.images.fixed_pattern import FixedPattern, subtract_offsets
@@ -60,37 +59,37 @@ class _CameraPhotos:
         return search.estimate_offsets(lambda: (read_luminance(file, self.cache) for file in files))
 
 
-def find_fixed_content(
-    work: Work, frames: pa.Table, images: Mapping[str, ImageFile], folder: Path, options: OrientationOptions = ALL_RULES
-) -> tuple[pa.Table, list[str]]:
-    """The frames with their `fixed_pattern`, and a warning for each camera that has one.
+def find_fixed_patterns(
+    work: Work, log: LoggedFlight, folder: Path, options: OrientationOptions = ALL_RULES
+) -> tuple[dict[str, str], list[str]]:
+    """The `fixed_pattern` of each frame that has one, and a warning for each such camera.
 
     `folder` is `images` of the run, and gets the files.
     """
-    usable = frames.filter(frames.column("usable"))
-    usable = usable.take(capture_order(usable))
-    names, cameras = (np.array(usable.column(name).to_pylist()) for name in ("frame_id", "camera_id"))
-    centres_m = numpy_columns(usable, ("east_m", "north_m", "up_m"))
-    sigmas_m = np.nan_to_num(numpy_columns(usable, ("own_sigma_east_m", "own_sigma_north_m")))
+    frames = log.list_usable()
+    names = np.array([frame.frame_id for frame in frames])
+    cameras = np.array([frame.camera_id for frame in frames])
+    centres_m = np.array([frame.centre_m for frame in frames])
+    sigmas_m = np.nan_to_num([frame.own_sigmas[:2] for frame in frames])
     if np.isnan(centres_m).any():
         # Each photo then counts as another place.
-        centres_m, sigmas_m = np.outer(np.arange(len(names), dtype=np.float64), (1.0, 0.0, 0.0)), 0.0 * sigmas_m
-    patterns, warnings = dict[str, str](), []
+        centres_m = np.outer(np.arange(len(names), dtype=np.float64), (1.0, 0.0, 0.0))
+        sigmas_m = np.zeros_like(sigmas_m)
+    patterns: dict[str, str] = {}
+    warnings = []
     for camera_id in sorted(set(cameras.tolist())):
         own = cameras == camera_id
         if not options.fixed_content or np.count_nonzero(own) < _FEWEST_PLACES:
             continue
         apart_m = _APART_SIGMAS * float(np.median(sigmas_m[own]))
-        photos = _CameraPhotos([images[name] for name in names[own]], centres_m[own], apart_m, work.cache)
+        photos = _CameraPhotos([log.images[name] for name in names[own]], centres_m[own], apart_m, work.cache)
         # The orientation reports photos that cannot be read.
         with suppress(InputError):
             if found := _search_camera(work, photos, options):
                 for rows, pattern in found:
                     patterns |= dict.fromkeys(names[own][rows].tolist(), RUN_IMAGES + pattern.save(folder))
                 warnings.append(_describe(camera_id, [pattern for _, pattern in found]))
-    column = pa.array(map(patterns.get, frames.column("frame_id").to_pylist()), pa.string())
-    index = frames.schema.get_field_index("fixed_pattern")
-    return frames.set_column(index, frames.schema.field(index), column), warnings
+    return patterns, warnings
 
 
 def _search_camera(work: Work, photos: _CameraPhotos, options: OrientationOptions) -> list[tuple[Ints, FixedPattern]]:

@@ -12,6 +12,7 @@ import numpy as np
 from pipeline.engine.work import Map
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Ints
+from pipeline.geometry.cameras import Camera
 from pipeline.orientation._planar_ambiguity import choose_poses_by_positions
 from pipeline.orientation.link_checks import choose_twins, count_votes, screen_links
 from pipeline.orientation.links import Link
@@ -25,16 +26,46 @@ from pipeline.orientation.repeated_scenes import match_by_log
 from pipeline.orientation.view_graph import ViewGraph, link_ends
 
 
+def make_start(
+    graph: ViewGraph,
+    log: Flight,
+    lenses: Sequence[Camera] = (),
+    *,
+    use_positions: bool = False,
+    rough: Reconstruction | None = None,
+) -> Reconstruction:
+    """The adjusted model of the links so far: rotation averaging, global positioning and bundle adjustment.
+
+    Args:
+        graph: Has the links.
+        log: Its lenses are the priors of the adjustment.
+        lenses: Those to start from, one for each photo; by default the priors.
+        use_positions: Whether the links get their logged lengths. The model is empty unless the positions hold it.
+        rough: An earlier model that has found these lenses.
+    """
+    options = graph.options
+    links = choose_links(graph.list_links(), log, options)
+    calibrated = replace(log, cameras=dict(zip(log.logged_poses, lenses, strict=True))) if lenses else log
+    coarse = position_photos(calibrated, links, options, logged_lengths=use_positions, run=graph.context.map_each)
+    coarse = replace(coarse, log=log)
+    if use_positions and 2 * len(coarse.noise_m) <= len(coarse.poses):
+        return coarse.with_links([])
+    if rough:
+        coarse = replace(coarse, focal_sigmas=rough.focal_sigmas, is_repeated=rough.is_repeated)
+    adjusted = adjust_model(graph.context, coarse, links, options)
+    # The filters admit links after the adjustment. One that closes a loop may be all that gives a piece its scale.
+    if rough and _closes_loop(link_ends(coarse.links), link_ends(adjusted.links)):
+        return replace(adjusted, is_settled=False)
+    return adjusted
+
+
 def start_reconstruction(graph: ViewGraph, log: Flight) -> Reconstruction:
     """The adjusted poses of all photos that the links of neighbours connect."""
     options = graph.options
     graph.link_neighbours()
-    links = choose_links(graph.list_links(), log, graph.options)
-    model = position_photos(log, links, options, run=graph.context.map_each)
-    if options.repeated_scenes and model.contradicting > options.other_flight_share and match_by_log(graph):
-        links = choose_links(graph.list_links(), log, graph.options)
-        model = replace(position_photos(log, links, options, run=model.run), is_repeated=True)
-    model = adjust_model(graph.context, model, links, options)
+    model = make_start(graph, log)
+    if options.repeated_scenes and options.suggests_other_flight(model.contradicting) and match_by_log(graph):
+        model = replace(make_start(graph, log), is_repeated=True)
     # Without positions, even a slightly wrong lens misjudges the lengths of links with little overlap.
     is_free = not model.is_held[np.argmax(np.bincount(model.parts)[model.parts])]
     return _start_calibrated(graph, model) if is_free else model
@@ -96,20 +127,11 @@ def _start_calibrated(graph: ViewGraph, rough: Reconstruction) -> Reconstruction
 
     No adjustment straightens a strip that misled links have bent.
     """
-    log, earlier = rough.log, dict(graph.links)
+    earlier = dict(graph.links)
     match_left_over(graph, cut_hinges(rough))
     graph.refit([link for pair, link in graph.links.items() if link is earlier.get(pair)])
-    links = choose_links(graph.list_links(), log, graph.options)
-    calibrated = replace(log, cameras=dict(zip(rough.names, rough.cameras, strict=True)))
-    model = position_photos(calibrated, links, graph.options, run=rough.run)
-    if rough.poses and not model.poses:
-        return rough
-    model = replace(model, log=log, focal_sigmas=rough.focal_sigmas, is_repeated=rough.is_repeated)
-    adjusted = adjust_model(graph.context, model, links, graph.options)
-    # The filters admit links after the adjustment. One that closes a loop may be all that gives a piece its scale.
-    if _closes_loop(link_ends(model.links), link_ends(adjusted.links)):
-        return replace(adjusted, is_settled=False)
-    return adjusted
+    model = make_start(graph, rough.log, rough.cameras, rough=rough)
+    return rough if rough.poses and not model.poses else model
 
 
 def _closes_loop(before: Ints, after: Ints) -> bool:

@@ -1,27 +1,27 @@
-"""Compares the cameras of the tags with the first lenses, and replaces those that are guessed or clearly wrong."""
+"""Compares the cameras of the tags with the adjusted lenses, and finds those that are guessed or clearly wrong."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from itertools import compress
-from typing import Any
 
 import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
-from pipeline.flight import FirstPose
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, lens_parameters
+from pipeline.geometry.poses import CameraPose
+from pipeline.georeferencing._logged_flight import Frame, LoggedFlight
+from pipeline.orientation._lens_changes import LensChange, LensFinding, with_focal_length
 from pipeline.orientation.first_adjustment import DOWNWARD, is_nadir
 from pipeline.orientation.log_checks import SOURCE, LogVerdict
 from pipeline.orientation.model import Orientation
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
-from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, GUESSED_FOCAL_SIGMA
+from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, GUESSED_FOCAL_SIGMA, CameraCalibration
 from pipeline.refinement.flight.focal_length import TAG_SIGMA, is_determined
 
-Row = dict[str, Any]
-ReadUnit = Callable[[Mapping[str, FirstPose]], float | None]
-"""Gives the metres in one unit of a model without positions, from its poses; None if nothing measures it."""
 # Sigma of a focal length from the photos, as a share. It is wide, because refinement sees the same photos.
 _FOUND_SIGMA = 0.1
 # The height above take-off questions a trusted focal length beyond this factor. Hills explain it as well.
@@ -32,167 +32,235 @@ _FISHEYE_RADIUS = 0.75
 _TURNED_CENTRE = 0.015
 
 
-def revise_lenses(
-    frames: Sequence[Row],
-    cameras: Mapping[str, Row],
-    found: Orientation,
-    options: OrientationOptions = ALL_RULES,
-    read_height: Callable[[], float | None] = lambda: None,
-    read_unit: ReadUnit = lambda _: None,
-) -> list[str]:
-    """Changes the rows of `cameras` whose lens the photos contradict; returns short phrases for what was replaced.
+@dataclass(frozen=True, slots=True)
+class KnownScale:
+    """What the user knows of the size of the scene. From straight above, only that gives a focal length."""
 
-    `read_height` gives the user's height above the ground, m. It and `read_unit` are only called for a doubtful focal
-    length.
+    above_ground_m: float | None = None  # The height of the cameras
+    unit_m: float | None = None  # The metres in one unit of a model without positions
+
+
+@dataclass(frozen=True, slots=True)
+class _OrientedLens:
+    """A camera, and those of its frames whose poses the photos give or confirm."""
+
+    camera_id: str
+    given: CameraCalibration
+    frames: Sequence[Frame]
+    found: Orientation
+
+    @property
+    def adjusted(self) -> Camera:
+        return self.found.flight.start_cameras()[self.frames[0].frame_id]
+
+    @property
+    def is_doubtful(self) -> bool:
+        return self.given.sigmas.focal >= DOUBTFUL_FOCAL_SIGMA
+
+    @property
+    def is_nadir(self) -> bool:
+        flight = self.found.flight
+        return is_nadir(self._rotations(flight.start_poses()), self._rotations(flight.logged_poses))
+
+    @property
+    def follows_height(self) -> bool:
+        """Whether a height overrules its focal length."""
+        return self.is_doubtful and self.given.camera.model != "fisheye" and self.is_nadir
+
+    @property
+    def is_determined(self) -> bool:
+        """Whether the matches alone give its focal length."""
+        sigma = self.found.focal_sigmas.get(self.frames[0].frame_id, np.inf)
+        return not self.is_nadir and bool(is_determined(sigma, GUESSED_FOCAL_SIGMA))
+
+    def _rotations(self, poses: Mapping[str, CameraPose]) -> Floats:
+        return np.array([poses[frame.frame_id].rotation for frame in self.frames])
+
+    def list_focals(self, known_m: float | None = None) -> list[float]:
+        """For each frame that looks down, the fx that puts the ground so far below, or else at the take-off point.
+
+        The depths count as metres.
+        """
+        flight = self.found.flight
+        lenses = flight.start_cameras()
+        looks_down = -self._rotations(flight.start_poses())[:, 2, 2] > DOWNWARD
+        focals_px: list[float] = []
+        for frame in compress(self.frames, looks_down):
+            height_m = known_m or frame.above_takeoff_m or 0.0
+            if frame.frame_id in flight.tie_points and height_m > 0.0:
+                # The ground is below trees and roofs.
+                ground_depth = np.quantile(flight.tie_points[frame.frame_id][:, 2], 0.9)
+                focals_px.append(lenses[frame.frame_id].fx * height_m / ground_depth)
+        return focals_px
+
+    def find_focal_by_height(self, unit_m: float | None, known_m: float | None = None) -> float | None:
+        """The median of `list_focals`; None if nothing tells it."""
+        if self.found.has_unit:
+            unit_m = 1.0
+        focals_px = self.list_focals(known_m)
+        return float(np.median(focals_px)) / unit_m if focals_px and unit_m else None
+
+
+def _list_oriented_lenses(log: LoggedFlight, found: Orientation) -> Iterator[_OrientedLens]:
+    posed = found.flight.tie_points if found.is_confirmed else found.flight.first_poses
+    for camera_id, given in log.lenses.items():
+        if frames := [frame for frame in log.frames if frame.camera_id == camera_id and frame.frame_id in posed]:
+            yield _OrientedLens(camera_id, given, frames, found)
+
+
+def _list_doubtful_lenses(log: LoggedFlight, found: Orientation, options: OrientationOptions) -> list[_OrientedLens]:
+    """Those whose focal length is tested next."""
+    lenses = _list_oriented_lenses(log, found)
+    return [lens for lens in lenses if lens.is_doubtful and not _check_model(lens, options)]
+
+
+def needs_height(log: LoggedFlight, found: Orientation, options: OrientationOptions) -> bool:
+    """Whether `check_lenses` would use `KnownScale.above_ground_m`."""
+    return any(lens.follows_height for lens in _list_doubtful_lenses(log, found, options))
+
+
+def needs_unit(log: LoggedFlight, found: Orientation, options: OrientationOptions, height_m: float | None) -> bool:
+    """Whether it would use `KnownScale.unit_m`, beside this height."""
+    lenses = [] if found.has_unit else _list_doubtful_lenses(log, found, options)
+    return any(lens.list_focals(height_m if lens.follows_height else None) for lens in lenses)
+
+
+def check_lenses(
+    log: LoggedFlight, found: Orientation, scale: KnownScale, options: OrientationOptions = ALL_RULES
+) -> list[LensChange]:
+    """The lenses that the photos contradict or determine: first by their model, and else by their focal length.
+
+    Raises an error for a camera whose focal length stays open, unless it only adds photos without positions.
     """
-    changed = []
-    for camera_id, row in cameras.items():
-        if not (own := _posed_frames(frames, camera_id, found)):
-            continue
-        name, guessed = own[0]["frame_id"], row["sigma_focal"] >= GUESSED_FOCAL_SIGMA
-        lens = found.flight.start_cameras()[name]
-        if phrase := _revise_model(row, lens, options):
-            changed.append(phrase)
-            continue
-        nadir = is_nadir(*_rotations(own, found))
-        by_height_px = _focal_by_height(own, found, read_unit) if row["sigma_focal"] >= DOUBTFUL_FOCAL_SIGMA else None
-        doubtful = nadir and row["sigma_focal"] >= DOUBTFUL_FOCAL_SIGMA and row["model"] != "fisheye"
-        if not nadir and is_determined(found.focal_sigmas.get(name, np.inf), GUESSED_FOCAL_SIGMA):
-            if not guessed and not _differ(lens.fx, row["fx"], options.wrong_focal_factor):
-                continue
-            focal_px, sigma, source = lens.fx, _FOUND_SIGMA, SOURCE
-        elif (
-            doubtful and (height_m := read_height()) and (known_px := _focal_by_height(own, found, read_unit, height_m))
-        ):
-            focal_px, sigma, source = known_px, TAG_SIGMA, "pair.above_ground_m"
-        elif by_height_px and (
-            guessed or (doubtful and _differ(by_height_px, row["fx"], options.doubtful_focal_factor))
-        ):
-            focal_px, sigma, source = by_height_px, DOUBTFUL_FOCAL_SIGMA, "the height above take-off"
-        else:
-            # From straight above, the guess scales the depths, and leaves the plan as it is.
-            if guessed and not (nadir and all(frame["east_m"] is not None for frame in own)):
-                _leave_out_guessed(frames, camera_id)
-            continue
-        row.update(fx=focal_px, fy=focal_px * row["fy"] / row["fx"], sigma_focal=sigma, source=source)
-        changed.append(f"the {'unknown ' * guessed}focal length of {camera_id} (about {focal_px:.0f} px from {source})")
-    return changed
+    changes = []
+    left = [frame for frame in log.frames if frame.usable]
+    for lens in _list_oriented_lenses(log, found):
+        change = _check_model(lens, options) or _check_focal_length(lens, scale, options)
+        if change and change.finding is LensFinding.OPEN_FOCAL:
+            own = [frame for frame in left if frame.camera_id == lens.camera_id]
+            left = [frame for frame in left if frame.camera_id != lens.camera_id]
+            if not left or any(frame.has_position for frame in own):
+                raise _unknown_focal_error(own[0])
+        if change:
+            changes.append(change)
+    return changes
 
 
-def revise_lens_models(
-    frames: Sequence[Row], cameras: Mapping[str, Row], found: Orientation, options: OrientationOptions
-) -> list[str]:
-    """As `revise_lenses`, but only between pinhole and fisheye."""
-    lenses = found.flight.start_cameras()
-    phrases = [
-        _revise_model(row, lenses[own[0]["frame_id"]], options)
-        for camera_id, row in cameras.items()
-        if (own := _posed_frames(frames, camera_id, found))
-    ]
-    return list(filter(None, phrases))
+def check_lens_models(log: LoggedFlight, found: Orientation, options: OrientationOptions) -> list[LensChange]:
+    """As `check_lenses`, but only between pinhole and fisheye."""
+    changes = (_check_model(lens, options) for lens in _list_oriented_lenses(log, found))
+    return list(filter(None, changes))
 
 
-def _revise_model(row: Row, lens: Camera, options: OrientationOptions) -> str:
-    """Gives a row of `cameras` the other model if its adjusted lens is nearer to that; returns a phrase if so."""
-    radius = 0.5 * np.hypot(lens.width, lens.height) / lens.focal_px
-    k1 = lens_parameters(lens)[LENS_PARAMETERS.index("k1")]
-    if row["model"] == "pinhole" and k1 < -options.other_model_k1 and radius > _FISHEYE_RADIUS:
-        row.update(model="fisheye", distortion=[0.0] * 4, source=f"{row['source']}; fisheye from {SOURCE}")
-        row["sigma_focal"] = max(row["sigma_focal"], _FOUND_SIGMA)
-        return f"the lens model of {row['camera_id']} (a fisheye)"
-    if row["model"] == "fisheye" and not any(row["distortion"]) and k1 > options.other_model_k1:
-        row.update(model="pinhole", distortion=[], source=f"{row['source']}; straightened, from {SOURCE}")
-        return f"the lens model of {row['camera_id']} (no fisheye)"
-    return ""
+def _check_model(lens: _OrientedLens, options: OrientationOptions) -> LensChange | None:
+    """The other model, if the adjusted lens is nearer to that."""
+    given = lens.given
+    adjusted = lens.adjusted
+    radius = 0.5 * np.hypot(adjusted.width, adjusted.height) / adjusted.focal_px
+    k1 = lens_parameters(adjusted)[LENS_PARAMETERS.index("k1")]
+    if given.camera.model == "pinhole" and k1 < -options.other_model_k1 and radius > _FISHEYE_RADIUS:
+        fisheye = replace(
+            given,
+            camera=replace(given.camera, model="fisheye", distortion=(0.0,) * 4),
+            sigmas=replace(given.sigmas, focal=max(given.sigmas.focal, _FOUND_SIGMA)),
+            source=f"{given.source}; fisheye from {SOURCE}",
+        )
+        return LensChange(LensFinding.FISHEYE, lens.camera_id, {lens.camera_id: fisheye})
+    if is_fisheye_by_name(given.camera) and k1 > options.other_model_k1:
+        pinhole = replace(
+            given,
+            camera=replace(given.camera, model="pinhole", distortion=()),
+            source=f"{given.source}; straightened, from {SOURCE}",
+        )
+        return LensChange(LensFinding.NO_FISHEYE, lens.camera_id, {lens.camera_id: pinhole})
+    return None
 
 
-def warn_of_heights(frames: Sequence[Row], cameras: Mapping[str, Row], found: Orientation) -> list[str]:
+def is_fisheye_by_name(camera: Camera) -> bool:
+    """Whether no calibration says so, but only its maker's name."""
+    return camera.model == "fisheye" and not any(camera.distortion)
+
+
+def _check_focal_length(lens: _OrientedLens, scale: KnownScale, options: OrientationOptions) -> LensChange | None:
+    """The evidence in order of its strength: the matches, the user's height, and the height above take-off."""
+    given_px = lens.given.camera.fx
+    is_guess = lens.given.is_guess
+    if lens.is_determined:
+        if is_guess or _differ(lens.adjusted.fx, given_px, options.wrong_focal_factor):
+            return _replace_focal_length(lens, lens.adjusted.fx, _FOUND_SIGMA, SOURCE)
+        return None
+    if not lens.is_doubtful:
+        return None
+    has_height = lens.follows_height and scale.above_ground_m
+    if has_height and (focal_px := lens.find_focal_by_height(scale.unit_m, scale.above_ground_m)):
+        return _replace_focal_length(lens, focal_px, TAG_SIGMA, "pair.above_ground_m")
+    if focal_px := lens.find_focal_by_height(scale.unit_m):
+        is_contradicted = lens.follows_height and _differ(focal_px, given_px, options.doubtful_focal_factor)
+        if is_guess or is_contradicted:
+            return _replace_focal_length(lens, focal_px, DOUBTFUL_FOCAL_SIGMA, "the height above take-off")
+    # From straight above, the guess scales the depths, and leaves the plan as it is.
+    keeps_plan = lens.is_nadir and all(frame.has_position for frame in lens.frames)
+    return LensChange(LensFinding.OPEN_FOCAL, lens.camera_id) if is_guess and not keeps_plan else None
+
+
+def _replace_focal_length(lens: _OrientedLens, focal_px: float, sigma: float, source: str) -> LensChange:
+    finding = LensFinding.FOUND_FOCAL if lens.given.is_guess else LensFinding.WRONG_FOCAL
+    revised = with_focal_length(lens.given, focal_px, sigma, source)
+    return LensChange(finding, lens.camera_id, {lens.camera_id: revised})
+
+
+def describe_surprising_heights(log: LoggedFlight, found: Orientation) -> Iterator[str]:
     """A warning for each camera that looks straight down at ground far from the height of the take-off point."""
-    warnings = []
-    for camera_id, row in cameras.items():
-        own = _posed_frames(frames, camera_id, found)
-        is_above = own and is_nadir(*_rotations(own, found))
-        focal_px = _focal_by_height(own, found, lambda _: None) if is_above else None
-        if focal_px and _differ(focal_px, row["fx"], _SURPRISING_HEIGHT):
-            warnings.append(
-                f"the ground is {row['fx'] / focal_px:.2g} times as far below {camera_id} as the take-off point. "
-                f"If both are at one height, the focal length is about {focal_px:.0f} px instead of {row['fx']:.0f}, "
+    for lens in _list_oriented_lenses(log, found):
+        given_px = lens.given.camera.fx
+        focal_px = lens.find_focal_by_height(None) if lens.is_nadir else None
+        if focal_px and _differ(focal_px, given_px, _SURPRISING_HEIGHT):
+            yield (
+                f"the ground is {given_px / focal_px:.2g} times as far below {lens.camera_id} as the take-off point. "
+                f"If both are at one height, the focal length is about {focal_px:.0f} px instead of {given_px:.0f}, "
                 "and all heights are wrong: add a calibration file with --set ingest.camera=FILE"
             )
-    return warnings
-
-
-def _posed_frames(frames: Sequence[Row], camera_id: str, found: Orientation) -> list[Row]:
-    """The frames of a camera whose poses the photos give or confirm."""
-    posed = found.flight.tie_points if found.is_confirmed else found.flight.first_poses
-    return [frame for frame in frames if frame["camera_id"] == camera_id and frame["frame_id"] in posed]
-
-
-def _rotations(frames: Sequence[Row], found: Orientation) -> Floats:
-    """(2, n, 3, 3) start rotations and logged rotations of some frames."""
-    both = found.flight.start_poses(), found.flight.logged_poses
-    return np.array([[poses[frame["frame_id"]].rotation for frame in frames] for poses in both])
 
 
 def _differ(one: float, other: float, factor: float) -> bool:
     return bool(abs(np.log(one / other)) >= np.log(factor))
 
 
-def _focal_by_height(
-    frames: Sequence[Row], found: Orientation, read_unit: ReadUnit, known_m: float | None = None
-) -> float | None:
-    """The focal length in px that puts the ground so far below, or at the take-off point; None if nothing tells it."""
-    points, lenses = found.flight.tie_points, found.flight.start_cameras()
-    # The ground is below trees and roofs.
-    focals_px = [
-        lenses[name].fx * height_m / np.quantile(points[name][:, 2], 0.9)
-        for frame in compress(frames, -_rotations(frames, found)[0, :, 2, 2] > DOWNWARD)
-        if (name := frame["frame_id"]) in points and (height_m := known_m or frame["above_takeoff_m"] or 0.0) > 0.0
-    ]
-    if not focals_px:
-        return None
-    has_unit = found.loose is None or np.isfinite(found.loose.scale_sigma)
-    unit_m = 1.0 if has_unit else read_unit(found.flight.first_poses)
-    return float(np.median(focals_px)) / unit_m if unit_m else None
-
-
-def _leave_out_guessed(frames: Sequence[Row], camera_id: str) -> None:
-    """Raises an error for a camera with an open focal length, unless it only adds photos without positions."""
-    own = [frame for frame in frames if frame["usable"] and frame["camera_id"] == camera_id]
-    others = sum(frame["usable"] for frame in frames) - len(own)
-    if not others or any(frame["east_m"] is not None for frame in own):
-        raise _unknown_focal_error(own[0])
-    for frame in own:
-        frame.update(usable=False, problem="its focal length is unknown, and the photos do not show it")
-
-
-def _unknown_focal_error(frame: Row) -> MissingInformationError:
+def _unknown_focal_error(frame: Frame) -> MissingInformationError:
     return MissingInformationError(
         "E-ORIENT-02",
         "the focal length is unknown",
-        where=frame["image"],
+        where=frame.image,
         found="no focal length in the photos, and they all look in nearly the same direction, which leaves it open",
         expected="the focal length in EXIF, or a calibration file",
         hint="use the original photos, or add a calibration file: --set ingest.camera=FILE",
     )
 
 
-def separate_turned_photos(frames: Sequence[Row], cameras: dict[str, Row], verdicts: Mapping[str, LogVerdict]) -> bool:
-    """Gives photos that may be turned a camera of their own: its principal point and its rows turn with the pixels."""
-    before = len(cameras)
-    for frame in (frame for frame in frames if frame["frame_id"] in verdicts):
-        given, quarters = cameras[frame["camera_id"]], verdicts[frame["frame_id"]].quarter_turns
+def find_turned_photos(log: LoggedFlight, verdicts: Mapping[str, LogVerdict]) -> list[LensChange]:
+    """Photos that may be turned get a camera of their own: its principal point and its rows turn with the pixels."""
+    turned: dict[tuple[str, int], list[str]] = defaultdict(list)
+    for frame in log.frames:
+        if frame.frame_id in verdicts:
+            turned[frame.camera_id, verdicts[frame.frame_id].quarter_turns].append(frame.frame_id)
+    changes = []
+    for (camera_id, quarters), names in turned.items():
+        given = log.lenses[camera_id]
         # A quarter turn of the pixels makes a photo upright; otherwise only the attitude is wrong.
-        if not quarters or (quarters % 2 and given["width"] > given["height"]):
+        if not quarters or (quarters % 2 and given.camera.width > given.camera.height):
             continue
-        cx, cy = 0.5 * (given["width"] - 1), 0.5 * (given["height"] - 1)
-        frame["camera_id"] += f"-turned{90 * quarters}"
-        cameras[frame["camera_id"]] = given | {
-            "camera_id": frame["camera_id"],
-            "cx": cx,
-            "cy": cy,
-            "readout_s": 0.0,
-            "sigma_centre_px": max(given["sigma_centre_px"], 2.0 * _TURNED_CENTRE * max(cx, cy)),
-            "sigma_readout_s": given["sigma_readout_s"] + given["readout_s"],
-        }
-    return len(cameras) > before
+        own_id = f"{camera_id}-turned{90 * quarters}"
+        changes.append(LensChange(LensFinding.TURNED, camera_id, {own_id: _turn(given)}, dict.fromkeys(names, own_id)))
+    return changes
+
+
+def _turn(lens: CameraCalibration) -> CameraCalibration:
+    """The lens without what depends on the direction of its rows."""
+    cx = 0.5 * (lens.camera.width - 1)
+    cy = 0.5 * (lens.camera.height - 1)
+    sigmas = replace(
+        lens.sigmas,
+        centre_px=max(lens.sigmas.centre_px, 2.0 * _TURNED_CENTRE * max(cx, cy)),
+        readout_s=lens.sigmas.readout_s + lens.camera.readout_s,
+    )
+    return replace(lens, camera=replace(lens.camera, cx=cx, cy=cy, readout_s=0.0), sigmas=sigmas)

@@ -14,8 +14,7 @@ from pipeline.geometry.groups import label_loops
 from pipeline.orientation._starts import choose_start
 from pipeline.orientation.initial_model import (
     change_lenses,
-    choose_links,
-    position_photos,
+    make_start,
     start_other_parts,
 )
 from pipeline.orientation.link_checks import screen_links
@@ -64,6 +63,11 @@ class Orientation:
     unfit_share: float = 0.0  # Of all links: those that contradict the first poses
     is_repeated: bool = False  # Whether the scene repeats so that only the log told right matches from false ones
     is_log_kept: bool = False  # Whether the log is confirmed against a whole model, whose links these are
+
+    @property
+    def has_unit(self) -> bool:
+        """Whether its lengths are metres."""
+        return self.loose is None or bool(np.isfinite(self.loose.scale_sigma))
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,9 +179,8 @@ def fit_model(
     context: Work, log: Flight, links: Sequence[Link], options: OrientationOptions = ALL_RULES
 ) -> Orientation:
     """First poses, lenses and tie points from these links alone: one start, one adjustment, and the placement."""
-    candidates = choose_links(links, log, options)
-    model = adjust_model(context, position_photos(log, candidates, options, run=context.map_each), candidates, options)
-    return _place_model(context, model, options)
+    graph = replace(ViewGraph.of(context, log, options), links={link.pair: link for link in links})
+    return _place_model(context, make_start(graph, log), options)
 
 
 def _place_model(context: Work, model: Reconstruction, options: OrientationOptions) -> Orientation:
@@ -188,7 +191,7 @@ def _place_model(context: Work, model: Reconstruction, options: OrientationOptio
     if not model.poses:
         return unoriented
     links = [link if model.is_held[link.ref] else _pose_link(model, link) for link in model.links]
-    is_log_wrong = model.contradicting > options.other_flight_share
+    is_log_wrong = options.suggests_other_flight(model.contradicting)
     placed = place_parts(model.to_flight(), links, options, is_log_wrong=is_log_wrong, cache=context.cache)
     flight = replace(log, first_poses=placed.poses)
     found = intersect_links([link for link in links if names[link.ref] in placed.poses], flight, context.map_each)

@@ -94,5 +94,9 @@ class OrientationOptions:
     # A doubtful lens is first tried on this many successive photos. That saves time.
     pilot_photos: int = rule(8, off=0)
 
+    def suggests_other_flight(self, contradicting: float) -> bool:
+        """Whether this share of the pairs contradicts the logged positions too often for single wrong ones."""
+        return contradicting > self.other_flight_share
+
 
 ALL_RULES = OrientationOptions()

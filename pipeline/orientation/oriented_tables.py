@@ -1,45 +1,35 @@
-"""Orients the frames of ingest, corrects them, and builds the tables that the later stages start from."""
+"""The last step of the orientation: its tables, which the later stages start from, its facts and its warnings."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import ModelPlacement, PlacedBy
 from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
-from pipeline.flight import REPLACED, PhotoTags, camera_pose_row
-from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame
+from pipeline.flight import REPLACED, FirstPose, camera_pose_row
+from pipeline.geodesy.enu import LOCAL_WORLD
 from pipeline.geodesy.vertical_datums import LOCAL
 from pipeline.geometry.rotations import quaternion_from_rotation
-from pipeline.georeferencing.ingest_tables import sigma_columns
-from pipeline.images.image_files import ImageFile
-from pipeline.orientation._lens_revision import IngestRows, OrientationJob, orient_with_lenses
-from pipeline.orientation.lens_checks import ReadUnit, Row, warn_of_heights
-from pipeline.orientation.log_checks import (
-    LogVerdict,
-    PositionSource,
-    check_positions,
-    correct_frame,
-    find_overruled,
-    judge_log,
-    warn_of_accurate_poses,
-)
+from pipeline.georeferencing.ingest_tables import describe_lens, tabulate_cameras, tabulate_frames
+from pipeline.orientation._frame_corrections import LogChanges
+from pipeline.orientation._lens_changes import LensFinding
+from pipeline.orientation._lens_revision import OrientedFlight
+from pipeline.orientation._log_support import LogRole
+from pipeline.orientation._surveyed_model import SurveyedModel
+from pipeline.orientation.lens_checks import describe_surprising_heights
+from pipeline.orientation.log_checks import LogVerdict, find_overruled, warn_of_accurate_poses
 from pipeline.orientation.model import Orientation
-from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.reconstruction import list_ties
 from pipeline.orientation.scene_distance import combine_pairs
-from pipeline.readers.photos.photo_records import PhotoRecord
 from pipeline.refinement.tie_matches import tabulate_ties
-from schemas import FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_POINTS
+from schemas import FIRST_CAMERAS, FIRST_POSES, OVERLAPS, TIE_POINTS
 
-_PLACE = ("latitude_deg", "longitude_deg", "height_m", "geoid_m", "east_m", "north_m", "up_m")
-_VELOCITY = ("velocity_east_m_s", "velocity_north_m_s", "velocity_up_m_s")
 # The facts of ingest that change if nothing places the model.
 LOCAL_FACTS: dict[str, Any] = {
     "world": LOCAL_WORLD,
@@ -62,140 +52,102 @@ class OrientedTables:
     warnings: Sequence[str] = ()
 
 
-def admit_without_attitude(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
-    """Makes photos usable that only lack their attitude, so that they can be oriented."""
-    return [
-        replace(record, pose_problem="")
-        if record.attitude is None and not record.image_problem and (record.position or record.local_m)
-        else record
-        for record in records
-    ]
-
-
-def admit_without_position(frames: pa.Table, records: Sequence[PhotoRecord], *, has_log: bool) -> pa.Table:
-    """Makes frames usable that only lack their position, so that they can be oriented.
-
-    If a log gives no photo a position, it is the wrong one, and all stay as they are.
-    """
-    rows = frames.to_pylist()
-    if has_log and not any(row["usable"] for row in rows):
-        return frames
-    for row, record in zip(rows, records, strict=True):
-        if row["east_m"] is None and not record.image_problem:
-            row.update(sigma_columns(record, row["height_datum"]), usable=True, problem="; ".join(record.notes))
-    return FRAMES.from_rows(rows)
-
-
-def read_photo_tags(frames: pa.Table, records: Sequence[PhotoRecord]) -> dict[str, PhotoTags]:
-    """By frame; each row of `frames` has its record."""
-    names = frames["frame_id"].to_pylist()
-    tags = (PhotoTags(one.orientation, one.has_plain_gnss, bool(one.constant_attitude)) for one in records)
-    return dict(zip(names, tags, strict=True))
-
-
-def orient_tables(
-    work: Work,
-    frames: pa.Table,
-    cameras: pa.Table,
-    images: Mapping[str, ImageFile],
-    origin: EnuFrame | None,
-    problems: Sequence[str],
-    options: OrientationOptions = ALL_RULES,
-    source: PositionSource = PositionSource.TIMED_LOG,
-    read_height: Callable[[], float | None] = lambda: None,
-    tags: Mapping[str, PhotoTags] | None = None,
-    read_unit: ReadUnit = lambda _: None,
+def tabulate_orientation(
+    work: Work, model: OrientedFlight, changes: LogChanges, surveyed: SurveyedModel | None = None
 ) -> OrientedTables:
-    """Orients the usable frames; `problems` says for each frame why it has no attitude or no position, if so.
+    """The tables are in the frame of the survey, if there is one. The facts are those of the model itself."""
+    found = model.found
+    frames = [surveyed.move_frame(frame) for frame in changes.frames] if surveyed else changes.frames
+    used = {frame.camera_id for frame in frames}
+    tables = {
+        "frames": tabulate_frames(frames),
+        "cameras": tabulate_cameras({name: lens for name, lens in model.log.lenses.items() if name in used}),
+        "first_poses": _tabulate_surveyed_poses(surveyed) if surveyed else _tabulate_poses(found, changes.verdicts),
+        "first_cameras": _tabulate_first_cameras(model),
+        "overlaps": _tabulate_overlaps(found, surveyed),
+        "tie_matches": tabulate_ties(list_ties(found.flight, [one.link for one in found.links])),
+        "tie_points": _tabulate_tie_points(found, surveyed),
+    }
+    warnings = [
+        *_warn_of_positions(model),
+        *describe_surprising_heights(replace(model.log, frames=changes.frames), found),
+        *warn_of_accurate_poses(found, changes.verdicts, work.map_each),
+    ]
+    facts = describe_model(model) | _describe_changes(model, changes.verdicts)
+    return OrientedTables(tables, facts, changes.verdicts, warnings)
 
-    Raises an error if the positions are those of other photos, or if the photos match but none gets a pose.
-    """
-    job = OrientationJob(work, images, tags or {}, options, read_height, read_unit)
-    found, revised = orient_with_lenses(job, IngestRows.of(frames, cameras))
-    rows, lenses = revised.frames, revised.cameras
-    check_positions(found, source, options)
-    verdicts, placement = judge_log(found, options), _describe_placement(found)
-    facts: dict[str, Any] = {"placement": placement.to_json()} if placement else {}
-    if placement and placement.by is PlacedBy.NOTHING:
-        origin, facts = None, facts | LOCAL_FACTS
-        rows = [row | dict.fromkeys(_PLACE + _VELOCITY) | {"height_datum": LOCAL} for row in rows]
-    for row in (row for row in rows if row["frame_id"] in verdicts):
-        correct_frame(row, verdicts[row["frame_id"]], found, origin)
-    _leave_out_unoriented(rows, problems, found)
-    poses = find_overruled(verdicts, {name for name, one in (tags or {}).items() if one.has_constant_attitude})
-    if poses.describe():
-        facts["overruled_poses"] = poses.to_json()
-    facts |= {
-        "scene": combine_pairs([one.distance for one in found.links if one.distance]),
-        "overruled": [*poses.describe(), *revised.zooms, *revised.replaced],
+
+def describe_model(model: OrientedFlight) -> dict[str, Any]:
+    """The facts of its scene, and of what places it if the positions do not hold its photos."""
+    found = model.found
+    facts: dict[str, Any] = {"scene": combine_pairs([one.distance for one in found.links if one.distance])}
+    if not (fit := found.loose):
+        return facts
+    has_tilt = any(np.isfinite(found.flight.logged_poses[name].rotation).all() for name in found.flight.first_poses)
+    tilt_deg = round(float(np.degrees(fit.tilt_sigma_rad)), 2)
+    placement = ModelPlacement(by=PlacedBy.NOTHING, tilt_sigma_deg=tilt_deg, is_tilt_logged=has_tilt)
+    if model.log_support.role is LogRole.UNUSED:
+        return facts | LOCAL_FACTS | {"placement": placement.to_json()}
+    noise_m = np.round(fit.noise_m[1:], 2).tolist()
+    placement |= ModelPlacement(by=PlacedBy.POSITIONS, noise_m=noise_m, scale_sigma=round(fit.scale_sigma, 4))
+    return facts | {"placement": placement.to_json()}
+
+
+def _describe_changes(model: OrientedFlight, verdicts: Mapping[str, LogVerdict]) -> dict[str, Any]:
+    support = model.log_support
+    dropped = {frame.frame_id for frame in model.log.frames if frame.tags.has_constant_attitude}
+    poses = find_overruled(verdicts, dropped)
+    zooms = [change for change in model.lens_changes if change.finding is LensFinding.ZOOM]
+    others = [change for change in model.lens_changes if change.finding is not LensFinding.ZOOM]
+    lenses = filter(None, (change.describe() for change in (*zooms, *others)))
+    facts: dict[str, Any] = {"overruled_poses": poses.to_json()} if poses.describe() else {}
+    return facts | {
+        "overruled": [*poses.describe(), *lenses],
         "orientation": {
-            "log_confirmed": found.is_confirmed,
+            "log_confirmed": support.is_start,
             "frames_oriented": len(verdicts),
-            "attitudes_from_photos": sum(one.yaw for one in verdicts.values()),
-            "overlaps": len(found.links),
-            "unfit_share": round(found.unfit_share, 3),
-            "is_repeated": found.is_repeated,
-            "is_log_kept": found.is_log_kept,
-            "has_zoom": bool(revised.zooms),
+            "attitudes_from_photos": sum(verdict.yaw for verdict in verdicts.values()),
+            "overlaps": len(model.found.links),
+            "unfit_share": round(model.found.unfit_share, 3),
+            "is_repeated": support.is_repeated,
+            "is_log_kept": support.role is LogRole.KEPT,
+            "has_zoom": bool(zooms),
         },
     }
-    warnings = [*_warn_of_positions(found, options), *warn_of_heights(rows, lenses, found)]
-    warnings += warn_of_accurate_poses(found, verdicts, work.map_each)
-    tables = replace(revised, frames=rows).tabulate() | _model_tables(rows, lenses, found, verdicts)
-    return OrientedTables(tables, facts, verdicts, warnings)
 
 
-def _warn_of_positions(found: Orientation, options: OrientationOptions) -> Iterator[str]:
+def _warn_of_positions(model: OrientedFlight) -> Iterator[str]:
     """Names logged positions that the map does not use, and matches that only they have chosen."""
-    if found.is_repeated:
+    support = model.log_support
+    if support.is_repeated:
         yield (
             "the scene repeats, as an orchard or a solar park does, and most matches were some rows off. The photos "
             "were matched again near their logged poses"
         )
-    count = sum(bool(np.isfinite(pose.centre).all()) for pose in found.flight.logged_poses.values())
-    if not (count and found.loose and np.isinf(found.loose.scale_sigma)):
+    count = sum(frame.usable and frame.has_position for frame in model.log.frames)
+    if not count or support.role is not LogRole.UNUSED:
         return
     why = "they are too few, too close together or too noisy to give the map a size"
-    if found.contradicting > options.other_flight_share:
+    if support.is_contradicted:
         why = "the photos move otherwise. The tags are wrong, or the scene repeats and the matches are false"
     yield f"the logged positions of {pluralize(count, 'photo')} are not used: {why}"
 
 
-def _describe_placement(found: Orientation) -> ModelPlacement | None:
-    if not (fit := found.loose):
-        return None
-    has_tilt = any(np.isfinite(found.flight.logged_poses[name].rotation).all() for name in found.flight.first_poses)
-    tilt_deg = round(float(np.degrees(fit.tilt_sigma_rad)), 2)
-    known = ModelPlacement(by=PlacedBy.NOTHING, tilt_sigma_deg=tilt_deg, is_tilt_logged=has_tilt)
-    if np.isinf(fit.scale_sigma):
-        return known
-    noise_m, scale_sigma = np.round(fit.noise_m[1:], 2).tolist(), round(fit.scale_sigma, 4)
-    return known | ModelPlacement(by=PlacedBy.POSITIONS, noise_m=noise_m, scale_sigma=scale_sigma)
+def _tabulate_poses(found: Orientation, verdicts: Mapping[str, LogVerdict]) -> pa.Table:
+    rows = []
+    for name, verdict in verdicts.items():
+        pose = replace(found.flight.first_poses[name], replaced=(verdict.yaw, verdict.tilt, verdict.position))
+        rows.append(_describe_pose(name, pose) | _keep_overruled(found, name, verdict))
+    return FIRST_POSES.from_rows(rows)
 
 
-def _leave_out_unoriented(rows: Sequence[Row], problems: Sequence[str], found: Orientation) -> None:
-    """Marks the frames that cannot be decoded or still have no pose."""
-    for row, problem in zip(rows, problems, strict=True):
-        name = row["frame_id"]
-        if name in found.undecoded:
-            row.update(usable=False, problem=found.undecoded[name])
-        elif row["usable"] and None in (row["qw"], row["east_m"]):
-            why = found.undetermined.get(name, "too few matches with other photos")
-            what = "position" if row["east_m"] is None else "attitude"
-            row.update(usable=False, problem=f"the photos do not show its {what} ({why}); {problem}".rstrip("; "))
-        elif problem not in row["problem"] and not row["usable"]:
-            row["problem"] = f"{problem}; {row['problem']}"
-    if found.undetermined and not any(row["usable"] for row in rows):
-        example = next(row for row in rows if row["frame_id"] in found.undetermined)
-        raise MissingInformationError(
-            "E-ATTITUDE-01",
-            "the attitudes of the photos are unknown",
-            where=example["image"],
-            found=example["problem"],
-            expected="gimbal angles in the photos, a flight log, or overlapping photos of several flight lines",
-            hint="add photos from other places, or the flight log: --set ingest.logs=FILE. "
-            "If an object turns before a still camera, mask the background: --set ingest.masks=FILE",
-        )
+def _tabulate_surveyed_poses(surveyed: SurveyedModel) -> pa.Table:
+    return FIRST_POSES.from_rows(_describe_pose(name, surveyed.move_pose(name)) for name in surveyed.model)
+
+
+def _describe_pose(name: str, pose: FirstPose) -> dict[str, Any]:
+    replaced = dict(zip(REPLACED, pose.replaced, strict=True))
+    return {"frame_id": name, **camera_pose_row(pose), "distance_m": pose.distance_m, **replaced}
 
 
 def _keep_overruled(found: Orientation, name: str, verdict: LogVerdict) -> dict[str, float]:
@@ -209,26 +161,28 @@ def _keep_overruled(found: Orientation, name: str, verdict: LogVerdict) -> dict[
     return {} if found.loose else {f"overruled_{column}": value for column, value in values.items()}
 
 
-def _model_tables(
-    frames: Sequence[Row], cameras: Mapping[str, Row], found: Orientation, verdicts: Mapping[str, LogVerdict]
-) -> dict[str, pa.Table]:
-    names, first, points = list(found.flight.logged_poses), found.flight.first_poses, found.flight.tie_points
-    lenses = {row["camera_id"]: first[row["frame_id"]].camera for row in frames if row["frame_id"] in first}
-    u, v, depth_m = np.concatenate([np.empty((0, 3)), *points.values()], dtype=np.float32).T
-    return {
-        "first_poses": FIRST_POSES.from_rows(
-            {"frame_id": name, **camera_pose_row(first[name]), "distance_m": first[name].distance_m}
-            | dict(zip(REPLACED, (one.yaw, one.tilt, one.position), strict=True))
-            | _keep_overruled(found, name, one)
-            for name, one in verdicts.items()
-        ),
-        "first_cameras": FIRST_CAMERAS.from_rows(cameras[name] | asdict(lens) for name, lens in lenses.items()),
-        "overlaps": OVERLAPS.from_rows(
-            {"frame_id": names[one.link.ref], "other_frame_id": names[one.link.src], "n_tie_points": one.link.n_matches}
-            for one in found.links
-        ),
-        "tie_matches": tabulate_ties(list_ties(found.flight, [one.link for one in found.links])),
-        "tie_points": TIE_POINTS.from_columns(
-            {"frame_id": [name for name, some in points.items() for _ in some], "u": u, "v": v, "depth_m": depth_m}
-        ),
-    }
+def _tabulate_first_cameras(model: OrientedFlight) -> pa.Table:
+    first = model.found.flight.first_poses
+    adjusted = {frame.camera_id: first[frame.frame_id].camera for frame in model.log.frames if frame.frame_id in first}
+    lenses = {name: replace(model.log.lenses[name], camera=camera) for name, camera in adjusted.items()}
+    return FIRST_CAMERAS.from_rows(describe_lens(name, lens) for name, lens in lenses.items())
+
+
+def _tabulate_overlaps(found: Orientation, surveyed: SurveyedModel | None) -> pa.Table:
+    names = list(found.flight.logged_poses)
+    return OVERLAPS.from_rows(
+        {"frame_id": names[link.ref], "other_frame_id": names[link.src], "n_tie_points": link.n_matches}
+        for link in (one.link for one in found.links)
+        if surveyed is None or names[link.ref] in surveyed.model
+    )
+
+
+def _tabulate_tie_points(found: Orientation, surveyed: SurveyedModel | None) -> pa.Table:
+    points = found.flight.tie_points
+    scale = 1.0
+    if surveyed:
+        points = {name: some for name, some in points.items() if name in surveyed.model}
+        scale = surveyed.survey_from_model.scale
+    u, v, depth = np.concatenate([np.empty((0, 3)), *points.values()], dtype=np.float32).T
+    names = [name for name, some in points.items() for _ in some]
+    return TIE_POINTS.from_columns({"frame_id": names, "u": u, "v": v, "depth_m": np.float32(scale) * depth})

@@ -89,7 +89,7 @@ def fit_coarse_poses(
     clues = VerticalClues.of(shape.poses, logged.rotation, links, priors)
     graph, held, distance_m = _PoseGraph.start(links, shape, logged, strong, sigma_m, clues)
     errors, noise_m, least_m = np.zeros(len(links)), np.inf, max(sigma_m, LEAST_SHARE * distance_m)
-    for _ in range(_ROUNDS * (distance_m > 0.0)):
+    for _ in range(_ROUNDS if distance_m > 0.0 else 0):
         # From how far the positions are beside the directions of the links; this does not depend on their lengths.
         beside_m = np.linalg.norm(cross(baseline, graph.ways(held)), axis=1)
         before_m, noise_m = noise_m, max(least_m, 0.5 * float(np.median(beside_m[strong])))
@@ -101,7 +101,7 @@ def fit_coarse_poses(
     contradicting = round(len(links) * float(np.mean(excess_m[strong] > BLUNDER_SIGMAS * sigma_m)))
     fitting = errors < options.false_link_sigmas
     # Positions may overrule a few links, but not many that agree with each other.
-    is_torn = contradicting > options.other_flight_share * len(links) and np.any(strong & shape.fitting & ~fitting)
+    is_torn = options.suggests_other_flight(contradicting / len(links)) and np.any(strong & shape.fitting & ~fitting)
     if is_torn or fit.is_tilt_open or not noise_m < options.loose_share * distance_m:
         return replace(free, n_contradicting=contradicting)
     misplaced = ~(np.linalg.norm(held.centre - logged.centre, axis=1) < MISPLACED_SIGMAS * noise_m)

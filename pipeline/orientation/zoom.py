@@ -14,8 +14,9 @@ from pipeline.engine.work import Work
 from pipeline.flight import FirstPose, Flight
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas, lens_parameters
+from pipeline.georeferencing._logged_flight import LoggedFlight
+from pipeline.orientation._lens_changes import LensChange, LensFinding, with_focal_length
 from pipeline.orientation.first_adjustment import adjust_first_poses, is_nadir
-from pipeline.orientation.lens_checks import Row
 from pipeline.orientation.links import pixel_size
 from pipeline.orientation.log_checks import SOURCE
 from pipeline.orientation.model import Orientation
@@ -42,34 +43,31 @@ _MOST_ADJUSTMENTS = 6
 _APART_PX = 1e-6
 
 
-def separate_zoomed_photos(
-    work: Work, frames: Sequence[Row], cameras: dict[str, Row], found: Orientation, options: OrientationOptions
-) -> list[str]:
-    """Changes the rows of `frames` and `cameras` whose guessed lens has zoomed; returns a short phrase for each."""
-    by_name, changed = {frame["frame_id"]: frame for frame in frames}, []
-    for camera_id, given in list(cameras.items()):
-        names = [name for name in found.flight.first_poses if by_name[name]["camera_id"] == camera_id]
-        if given["sigma_focal"] < GUESSED_FOCAL_SIGMA or not _can_show_zoom(found, names, options):
+def find_zooms(work: Work, log: LoggedFlight, found: Orientation, options: OrientationOptions) -> list[LensChange]:
+    """A change for each guessed lens that has zoomed."""
+    camera_of = {frame.frame_id: frame.camera_id for frame in log.frames}
+    changes = []
+    for camera_id, given in log.lenses.items():
+        names = [name for name in found.flight.first_poses if camera_of[name] == camera_id]
+        if not given.is_guess or not _can_show_zoom(found, names, options):
             continue
         if options.plain_model and _fits_one_lens(found, options):
             continue
         try:
-            zooms, of_zooms_px = _find_zooms(work, found, names, options)
+            zooms, focals_px = _measure_zooms(work, found, names, options)
         except np.linalg.LinAlgError:
             continue
         if not zooms.any():
             continue
-        own_ids = [camera_id, *(f"{camera_id}-zoom{zoom}" for zoom in range(1, len(of_zooms_px)))]
-        for own_id, focal_px, count in zip(own_ids, of_zooms_px, np.bincount(zooms), strict=True):
+        own_ids = [camera_id, *(f"{camera_id}-zoom{zoom}" for zoom in range(1, len(focals_px)))]
+        lenses = {}
+        for own_id, focal_px, count in zip(own_ids, focals_px, np.bincount(zooms), strict=True):
             # A guess is adjusted freely, but its photos are left out unless they determine it.
-            sigma = given["sigma_focal"] if count >= _DETERMINING_PHOTOS else DOUBTFUL_FOCAL_SIGMA
-            lens = {"fx": focal_px, "fy": focal_px * given["fy"] / given["fx"], "sigma_focal": sigma}
-            cameras[own_id] = given | lens | {"camera_id": own_id, "source": SOURCE}
-        for name, zoom in zip(names, zooms.tolist(), strict=True):
-            by_name[name]["camera_id"] = own_ids[zoom]
-        span = f"{min(of_zooms_px):.0f} to {max(of_zooms_px):.0f} px"
-        changed.append(f"the unknown focal length of {camera_id} (a zoom: {len(own_ids)} lenses of about {span})")
-    return changed
+            sigma = given.sigmas.focal if count >= _DETERMINING_PHOTOS else DOUBTFUL_FOCAL_SIGMA
+            lenses[own_id] = with_focal_length(given, focal_px, sigma, SOURCE)
+        camera_ids = {name: own_ids[zoom] for name, zoom in zip(names, zooms.tolist(), strict=True)}
+        changes.append(LensChange(LensFinding.ZOOM, camera_id, lenses, camera_ids))
+    return changes
 
 
 def label_zooms(logs: Floats, sigmas: Floats, least_change: float) -> Ints:
@@ -133,7 +131,7 @@ def _list_position_sigmas(found: Orientation) -> dict[str, float]:
     return {name: max(median_offset_m, LEAST_SHARE * pose.distance_m) for name, pose in held.items()}
 
 
-def _find_zooms(
+def _measure_zooms(
     work: Work, found: Orientation, names: Sequence[str], options: OrientationOptions
 ) -> tuple[Ints, list[float]]:
     """The number (n,) of the zoom of each of some photos, and the focal length of each zoom in px.

@@ -7,13 +7,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path, PurePath
 
 import numpy as np
-import pyarrow as pa
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import IngestFacts, RigConflict, RigidMount
 from pipeline.engine.progress import say
 from pipeline.engine.work import Work
-from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import CameraPose
@@ -22,6 +20,7 @@ from pipeline.geometry.rotations import (
     mount_angles,
     rotation_from_quaternion,
 )
+from pipeline.georeferencing._logged_flight import Frame
 from pipeline.georeferencing._rig import BORESIGHT_SIGMA_RAD, RigOrigin, describe_boresight
 from pipeline.georeferencing._sweep_plans import plan_sweeps
 from pipeline.georeferencing.camera_pose import camera_poses
@@ -30,8 +29,8 @@ from pipeline.georeferencing.log_streams import LogStreams, Mount
 from pipeline.georeferencing.photo_poses import LogStamp
 from pipeline.georeferencing.stream_extraction import find_calibration
 from pipeline.images.image_files import RUN_IMAGES
+from pipeline.orientation._frame_corrections import LogChanges
 from pipeline.orientation._rig_checks import find_up_axis, fit_boresight, fits_other_lens
-from pipeline.orientation.oriented_tables import OrientedTables
 from pipeline.readers.bags._drivers import find_stream_driver
 from pipeline.readers.flight_log import Nanoseconds
 from pipeline.readers.interpolation import rotations_at
@@ -106,27 +105,24 @@ def _list_times(streams: LogStreams, images: Images) -> Nanoseconds:
 
 
 def estimate_mounts(
-    work: Work, sources: Sequence[LogSource], images: Images, oriented: OrientedTables
+    work: Work, sources: Sequence[LogSource], images: Images, changes: LogChanges
 ) -> list[LogSource] | None:
     """The sources with the boresights that the photos show; None if no local poses need one.
 
     With GNSS, the attitudes from the photos are better than the logged ones, and stay.
     """
-    frames = oriented.tables["frames"]
-    replaced = {name for name, verdict in oriented.verdicts.items() if verdict.yaw}
-    names = frames["frame_id"].to_pylist()
-    locations = frames["image"].to_pylist()
-    row_of = {location: row for row, location in enumerate(locations) if names[row] in replaced}
+    replaced = {name for name, verdict in changes.verdicts.items() if verdict.yaw}
+    frame_of = {frame.image: frame for frame in changes.frames if frame.frame_id in replaced}
     revised = list(sources)
     estimated: list[Floats] = []
     for number, source in enumerate(sources):
         streams = source.streams
         every = _select(images, number)
-        taken = [(record, stamp) for record, stamp in every if record.location in row_of]
+        taken = [(record, stamp) for record, stamp in every if record.location in frame_of]
         if not (source.rig and streams.track) or streams.gimbal or 2 * len(taken) <= len(every):
             continue
-        rows = frames.take([row_of[record.location] for record, _ in taken])
-        seen = rotation_from_quaternion(numpy_columns(rows, ("qw", "qx", "qy", "qz")))
+        frames = [frame_of[record.location] for record, _ in taken]
+        seen = rotation_from_quaternion(np.array([frame.q_wxyz for frame in frames]))
         ahead = _find_poses(replace(streams, body_from_camera=np.eye(3)), taken).rotation
         if (mount := fit_boresight(ahead @ FRD_FROM_RDF.T, seen @ FRD_FROM_RDF.T)) is None:
             continue
@@ -139,7 +135,7 @@ def estimate_mounts(
             continue
         if streams.body_from_camera is not None:
             work.warn(f"{streams.log.location}: the given boresight does not fit the photos, and is not used")
-        sigmas_deg = numpy_columns(rows, ("sigma_yaw_deg", "sigma_pitch_deg", "sigma_roll_deg"))
+        sigmas_deg = np.array([frame.sigmas[3:] for frame in frames])
         sigma_rad = max(BORESIGHT_SIGMA_RAD, float(np.radians(np.median(sigmas_deg.max(axis=1)))))
         streams = replace(
             streams, body_from_camera=mount, offsets=replace(streams.offsets, boresight_sigma_rad=sigma_rad)
@@ -204,14 +200,14 @@ def write_sweep_plans(
     work: Work,
     sources: Sequence[LogSource],
     images: Images,
-    frames: pa.Table,
+    frames: Sequence[Frame],
     origin: EnuFrame | None,
     sweeps: SweepSettings,
 ) -> IngestFacts:
     """Writes what `score` needs to place the sweeps of each bag."""
-    frames = frames.filter(frames["usable"])
+    frames = [frame for frame in frames if frame.usable]
     returns = 0
-    frame_of = dict(zip(frames["image"].to_pylist(), frames["frame_id"].to_pylist(), strict=True))
+    frame_of = {frame.image: frame.frame_id for frame in frames}
     for number, source in enumerate(sources):
         times_ns = {
             frame_of[record.location]: at.log_ns
@@ -229,7 +225,7 @@ def write_sweep_plans(
             work.warn(f"LiDAR scans of {lidar.stream} are skipped: {error.message}. What to do: {error.hint}")
             continue
         # The photos' heights may have been converted to the ellipsoid.
-        geoid_m = np.array([0.0, 0.0, np.median(np.nan_to_num(numpy_column(frames, "geoid_m")))])
+        geoid_m = np.array([0.0, 0.0, np.median(np.nan_to_num([frame.geoid_m or 0.0 for frame in frames]))])
         files = [sweeps.bags.index(name) for name in (source.streams.log.location, *source.more)]
         plan = replace(plan, position_m=plan.position_m + geoid_m, files=files)
         plan.save(sweeps.folder / f"bag-{number:02d}.npz")

@@ -11,7 +11,6 @@ from functools import partial
 from typing import Any
 
 import numpy as np
-import pyarrow as pa
 
 from pipeline.engine.facts import (
     Cause,
@@ -24,7 +23,7 @@ from pipeline.engine.facts import (
     RecordedDatum,
     require,
 )
-from pipeline.flight import FirstPose, numpy_columns
+from pipeline.flight import FirstPose
 from pipeline.geodesy.enu import EARTH, is_engineering
 from pipeline.geodesy.map_datum import MapDatum, frame_at, with_map_datum
 from pipeline.geodesy.vertical_datums import CONTROL, LOCAL
@@ -33,13 +32,16 @@ from pipeline.geometry.rotations import rotation_from_vector
 from pipeline.georeferencing.control_points import (
     control_datum,
     frame_at_survey,
-    image_paths,
     is_checkpoint,
     load_places,
     match_observations,
     site_coordinates_m,
 )
-from pipeline.orientation.moved_tables import load_model, move_tables
+from pipeline.orientation._frame_corrections import find_common_sigmas
+from pipeline.orientation._lens_revision import OrientedFlight
+from pipeline.orientation._surveyed_model import SurveyedModel, select_largest_part
+from pipeline.orientation.lens_checks import KnownScale, needs_height, needs_unit
+from pipeline.orientation.oriented_tables import describe_model
 from pipeline.orientation.placement import Similarity
 from pipeline.orientation.survey_placement import SurveyFit, TooFewPointsError, fit_survey, too_few_points_error
 from pipeline.readers.text.control_points import load_control_points
@@ -50,7 +52,6 @@ from pipeline.refinement.control.datum_shift import refuse_other_place
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS
 from pipeline.refinement.control.mark_intersection import FIRST_MISS_RAD
 
-_Tables = Mapping[str, pa.Table]
 # After a turn with a smaller cosine, the height above the ground of the model means nothing.
 _SAME_VERTICAL = 0.95
 
@@ -83,44 +84,69 @@ def check_placing_files(site: KnownSite) -> None:
         read_length_lists(distances, site.control_points())
 
 
-def place_model(
-    site: KnownSite, tables: _Tables, facts: IngestFacts, geoid: float | str | None
-) -> tuple[_Tables, IngestFacts]:
-    """The tables and facts of an orientation with a `placement`, moved to the control points or scaled to lengths."""
+@dataclass(frozen=True, slots=True)
+class FreeModel:
+    """A model that its positions do not hold."""
+
+    poses: Mapping[str, FirstPose]  # Of one connected part
+    images: Mapping[str, str]  # The path of each frame of the flight
+    facts: IngestFacts
+    common_sigma_m: Floats  # (3,) of the place that its positions give it
+
+    @classmethod
+    def of(cls, model: OrientedFlight, logged: IngestFacts) -> FreeModel:
+        """The largest part of an orientation; `logged` are the facts before that."""
+        poses = select_largest_part(model.found)
+        images = {frame.frame_id: frame.image for frame in model.log.frames}
+        common_m = np.median([find_common_sigmas(model.found, name) for name in poses], axis=0)
+        return cls(poses, images, logged | IngestFacts.of(describe_model(model)), common_m)
+
+
+@dataclass(frozen=True, slots=True)
+class AbsoluteOrientation:
+    """Where a survey puts a model."""
+
+    surveyed: SurveyedModel
+    facts: IngestFacts  # All of the flight so far, in the frame of the survey
+
+
+def fit_to_survey(site: KnownSite, model: FreeModel, geoid: float | str | None) -> AbsoluteOrientation | None:
+    """By the control points, or else by known lengths; None if the model stays where it is."""
+    facts = model.facts
     if named := surveyed_list(site.control_points()):
         try:
-            return _place_by_control(site, tables, facts, named, geoid)
+            return _place_by_control(site, model, named, geoid)
         except TooFewPointsError:
             # With positions, refine takes the shift that a single point gives.
             if facts.origin is None:
                 raise
     if facts.has_unit or not (distances := site.distances()):
-        return tables, facts
-    model = load_model(tables)
-    scale, sigma = _fit_lengths(site, tables["frames"], model, distances)
+        return None
+    scale, sigma = _fit_lengths(site, model, distances)
     moved = Similarity(scale, np.eye(3), np.zeros(3))
     placement = require(facts.placement) | ModelPlacement(by=PlacedBy.DISTANCES, scale_sigma=round(sigma, 5))
     facts |= IngestFacts(placement=placement, scene=_move_scene(facts.scene, moved), height_datum_why="a local frame")
-    return move_tables(tables, model, moved, None, LOCAL, np.zeros(3)), facts
+    return AbsoluteOrientation(SurveyedModel(model.poses, moved, None, LOCAL, np.zeros(3)), facts)
 
 
-def measure_unit(
-    site: KnownSite, logged: IngestFacts, geoid: float | str | None, frames: pa.Table, model: Mapping[str, FirstPose]
-) -> float | None:
-    """The metres in one unit of a model that no positions place; None without control points or lengths."""
-    if named := surveyed_list(site.control_points()):
-        return _fit_control(site, frames, model, logged, named, geoid).fit.survey_from_model.scale
-    distances = site.distances()
-    return _fit_lengths(site, frames, model, distances)[0] if distances else None
+def read_known_scale(
+    site: KnownSite, model: OrientedFlight, logged: IngestFacts, geoid: float | str | None
+) -> KnownScale:
+    """Only what a doubtful focal length needs, since `ingest` depends on each setting that it reads."""
+    height_m = None
+    if needs_height(model.log, model.found, model.options) and (stated := site.above_ground_m()) != "auto":
+        height_m = float(stated)
+    if not needs_unit(model.log, model.found, model.options, height_m):
+        return KnownScale(height_m)
+    absolute = fit_to_survey(site, FreeModel.of(model, logged), geoid)
+    return KnownScale(height_m, absolute.surveyed.survey_from_model.scale if absolute else None)
 
 
-def _fit_lengths(
-    site: KnownSite, frames: pa.Table, model: Mapping[str, FirstPose], distances: str | Sequence[Any]
-) -> tuple[float, float]:
+def _fit_lengths(site: KnownSite, model: FreeModel, distances: str | Sequence[Any]) -> tuple[float, float]:
     """The scale of the model, and its sigma as a share."""
-    cameras = {name: pose.camera for name, pose in model.items()}
-    marked, _ = load_marked_lengths(distances, site.control_points(), frames, cameras)
-    return marked.measure(model, cameras, FIRST_MISS_RAD).fit_scale()
+    cameras = {name: pose.camera for name, pose in model.poses.items()}
+    marked, _ = load_marked_lengths(distances, site.control_points(), model.images, cameras)
+    return marked.measure(model.poses, cameras, FIRST_MISS_RAD).fit_scale()
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,16 +157,9 @@ class _FittedControl:
     is_site: bool
 
 
-def _fit_control(
-    site: KnownSite,
-    frames: pa.Table,
-    model: Mapping[str, FirstPose],
-    logged: IngestFacts,
-    named: str,
-    geoid: float | str | None,
-) -> _FittedControl:
+def _fit_control(site: KnownSite, model: FreeModel, named: str, geoid: float | str | None) -> _FittedControl:
     listed = load_control_points(named)
-    facts = logged
+    facts = logged = model.facts
     is_site = is_engineering(listed.crs)
     if all(is_checkpoint(point.name) for point in listed.points):
         raise too_few_points_error(named, "only checkpoints")
@@ -152,22 +171,20 @@ def _fit_control(
         facts |= IngestFacts(world=EARTH, origin=logged.origin or Origin(**asdict(frame_at_survey(listed))))
         datum = control_datum(named, stated, facts, geoid)
         _, places, _ = load_places(named, stated, with_map_datum(facts, datum), geoid, "refine")
-    cameras = {name: pose.camera for name, pose in model.items()}
-    points, _ = match_observations(listed, places, 1.0, image_paths(frames), cameras)
-    fit = fit_survey([point for point in points if not is_checkpoint(point.name)], model, named)
+    cameras = {name: pose.camera for name, pose in model.poses.items()}
+    points, _ = match_observations(listed, places, 1.0, model.images, cameras)
+    fit = fit_survey([point for point in points if not is_checkpoint(point.name)], model.poses, named)
     return _FittedControl(fit, facts, datum, is_site)
 
 
-def _place_by_control(
-    site: KnownSite, tables: _Tables, logged: IngestFacts, named: str, geoid: float | str | None
-) -> tuple[_Tables, IngestFacts]:
-    model = load_model(tables)
+def _place_by_control(site: KnownSite, model: FreeModel, named: str, geoid: float | str | None) -> AbsoluteOrientation:
+    logged = model.facts
     before = require(logged.placement)
-    control = _fit_control(site, tables["frames"], model, logged, named, geoid)
+    control = _fit_control(site, model, named, geoid)
     fit, facts, datum = control.fit, control.facts, control.datum
     moved = fit.survey_from_model
     if control.is_site and logged.origin:
-        moved = _keep_place(moved, model, logged.origin.height_m)
+        moved = _keep_place(moved, model.poses, logged.origin.height_m)
     facts |= IngestFacts(
         map_datum=datum,
         height_datum=datum.heights if datum else LOCAL,
@@ -184,11 +201,11 @@ def _place_by_control(
     )
     if logged.origin:
         same_heights = MapDatum.from_facts(logged).frame_heights == require(datum).frame_heights
-        placement |= _compare_with_log(tables["frames"], model, moved, before, named, same_heights=same_heights)
+        placement |= _compare_with_log(model, moved, named, same_heights=same_heights)
     origin = frame_at(facts.origin) if facts.origin else None
     heights = datum.frame_heights if datum else LOCAL
-    moved_tables = move_tables(tables, model, moved, origin, heights, fit.noise_m[[0, 0, 1]])
-    return moved_tables, facts | IngestFacts(placement=placement)
+    surveyed = SurveyedModel(model.poses, moved, origin, heights, fit.noise_m[[0, 0, 1]])
+    return AbsoluteOrientation(surveyed, facts | IngestFacts(placement=placement))
 
 
 def _middle(model: Mapping[str, FirstPose]) -> Floats:
@@ -205,23 +222,12 @@ def _keep_place(site_from_model: Similarity, model: Mapping[str, FirstPose], ori
     return replace(moved, shift=moved.shift + wanted - moved.points(middle))
 
 
-def _compare_with_log(
-    frames: pa.Table,
-    model: Mapping[str, FirstPose],
-    moved: Similarity,
-    before: ModelPlacement,
-    where: str,
-    *,
-    same_heights: bool,
-) -> ModelPlacement:
+def _compare_with_log(model: FreeModel, moved: Similarity, where: str, *, same_heights: bool) -> ModelPlacement:
     """How far the control points move a model from its positions, and what their noise does not explain."""
-    usable = frames.filter(frames["usable"])
-    shift_m = moved.points(_middle(model)) - _middle(model)
-    total, own = (
-        numpy_columns(usable, tuple(f"{prefix}sigma_{axis}_m" for axis in ("east", "north", "up")))
-        for prefix in ("", "own_")
-    )
-    sigma_m = np.sqrt(np.median(total**2 - own**2, axis=0))
+    before = require(model.facts.placement)
+    middle_m = _middle(model.poses)
+    shift_m = moved.points(middle_m) - middle_m
+    sigma_m = model.common_sigma_m
     refuse_other_place(shift_m, sigma_m, where)
     datums = SAME_DATUMS if same_heights else Datums(frozenset({Cause.DATUM}))
     contradictions = find_contradictions(Comparison.of_shift(shift_m, sigma_m), datums)

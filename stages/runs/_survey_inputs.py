@@ -84,7 +84,7 @@ def _load_lengths(context: Context, config: RefineConfig, log: Flight) -> Marked
     if not config.distances:
         return None
     lengths, warnings = load_marked_lengths(
-        config.distances, config.control_points, context.read("frames"), log.cameras
+        config.distances, config.control_points, image_paths(context.read("frames")), log.cameras
     )
     for text in warnings:
         context.warn(text)

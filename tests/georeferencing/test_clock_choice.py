@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -16,8 +15,9 @@ from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.ingest import read_photos
 from pipeline.georeferencing.log_streams import select_streams
-from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, georeference
-from pipeline.orientation.timing.clock import measure_candidates
+from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, georeference, list_locations
+from pipeline.orientation.options import ALL_RULES
+from pipeline.orientation.timing.clock import match_successive_photos
 from pipeline.readers.flight_log import AttitudeStream, ExposureStream, FlightLog, PositionStream, TimeBase
 from pipeline.readers.interpolation import find_brackets
 from pipeline.readers.log_formats import read_log
@@ -145,7 +145,11 @@ def test_the_matches_of_the_photos_choose_between_equal_logs(small_flight: Path,
     ]
     with pytest.raises(MissingInformationError, match="two logs"):
         georeference(records, logs, {})
-    assert georeference(records, logs, {}, pair_errors=partial(measure_candidates, work)).used == {right.location}
+    (photos,) = georeference(records, logs, {}, matches={}).unmatched
+    placed = georeference(
+        records, logs, {}, matches={list_locations(photos): match_successive_photos(work, photos, ALL_RULES)}
+    )
+    assert (placed.used, placed.unmatched) == ({right.location}, [])
 
 
 class TestOneFlight:

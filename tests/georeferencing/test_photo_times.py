@@ -12,10 +12,10 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 
+from pipeline.georeferencing._located_photos import admit_without_attitude
 from pipeline.georeferencing.ingest_tables import IngestTables, build_tables
 from pipeline.georeferencing.log_streams import Mount
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, LogStamp
-from pipeline.orientation.oriented_tables import admit_without_attitude
 from pipeline.readers.flight_log import FlightLog
 from tests.support.flights import epitransfer
 from tests.support.real_data import optional

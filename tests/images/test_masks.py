@@ -8,7 +8,6 @@ from pathlib import Path
 
 import cv2
 import numpy as np
-import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 import tifffile
@@ -17,8 +16,8 @@ from PIL import Image, ImageOps
 from pipeline.engine.errors import InputError
 from pipeline.engine.work import Work
 from pipeline.images.fixed_pattern import FixedPattern, hidden_pixels
-from pipeline.images.image_files import image_files
-from pipeline.images.masks import apply_masks
+from pipeline.images.image_files import ImageFolders
+from pipeline.images.masks import MaskedPhoto, add_masks
 from pipeline.readers.files import find_masks
 from pipeline.readers.mask_names import select_masks
 from pipeline.readers.photos.mask_images import read_mask
@@ -49,14 +48,11 @@ def hide(folder: Path, named=None, pattern: str | None = None, orientation: int 
         write_mask(root / name, 0.0, size)
     photos = IngestConfig(photos=str(root), masks=named).photo_files()
     assert photos == [str(root / name) for name in SIZES]
-    same = {"usable": True, "image_sha256": "", "fixed_pattern": pattern}
-    frames = pa.Table.from_pylist([same | {"frame_id": name, "image": name, "camera_id": name} for name in SIZES])
-    frames = frames.set_column(2, "fixed_pattern", frames["fixed_pattern"].cast(pa.string()))
-    cameras = pa.Table.from_pylist([{"camera_id": name, "width": w, "height": h} for name, (w, h) in SIZES.items()])
-    before = image_files(frames, str(root), run, folder)
-    masks, tags = find_masks(photos, named, [str(root)]), dict.fromkeys(SIZES, orientation)
-    frames, warnings = apply_masks(Work(), frames, cameras, before, masks, str(root), run, tags)
-    hidden = (hidden_pixels(image, SIZES[name]) for name, image in image_files(frames, str(root), run, folder).items())
+    folders = ImageFolders(str(root), run, folder)
+    before = {name: MaskedPhoto(folders.find(name, "", pattern, {}), SIZES[name], orientation) for name in SIZES}
+    masks = find_masks(photos, named, [str(root)])
+    patterns, warnings = add_masks(Work(), {name: name for name in SIZES}, before, masks, str(root), run)
+    hidden = (hidden_pixels(folders.find(name, "", patterns.get(name, pattern), {}), SIZES[name]) for name in SIZES)
     return list(hidden), warnings
 
 

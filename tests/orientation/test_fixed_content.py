@@ -8,7 +8,6 @@ from pathlib import Path
 
 import cv2
 import numpy as np
-import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image
@@ -17,8 +16,9 @@ from pipeline.engine.digests import digest_bytes
 from pipeline.engine.work import Work
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Bytes, Floats
+from pipeline.georeferencing._logged_flight import Frame, LoggedFlight
 from pipeline.images.image_files import ImageFile, image_files
-from pipeline.orientation.fixed_content import find_fixed_content
+from pipeline.orientation.fixed_content import find_fixed_patterns
 from pipeline.stereo.dense_photos import DenseJob
 from pipeline.stereo.sweep import search_depths
 from pipeline.stereo.view_selection import ViewPlan
@@ -126,10 +126,12 @@ def find_in(folder: Path, seeds: list[int], step_m: float) -> list[str | None]:
         values = ground(shape, k, 6.0) + sensor_pattern(shape, seed) + np.random.default_rng(k).normal(0.0, 4.0, shape)
         cv2.imwrite(str(file := folder / f"{name}.png"), values.astype(np.uint8))
         images[name] = ImageFile(str(file), digest_bytes(file.read_bytes()))
-    same = {"camera_id": "one", "usable": True, "north_m": 0.0, "up_m": 0.0, "fixed_pattern": ""}
-    same |= {"own_sigma_east_m": 0.2, "own_sigma_north_m": 0.2}
-    rows = [same | {"frame_id": name, "time": k, "east_m": step_m * k} for k, name in enumerate(names)]
-    return find_fixed_content(Work(), pa.Table.from_pylist(rows), images, folder)[0]["fixed_pattern"].to_pylist()
+    frames = [
+        Frame(name, "one", time_ns=k, centre_m=np.array([step_m * k, 0.0, 0.0]), own_sigmas=np.full(6, 0.2))
+        for k, name in enumerate(names)
+    ]
+    patterns, _ = find_fixed_patterns(Work(), LoggedFlight(frames, {}, images), folder)
+    return [patterns.get(name) for name in names]
 
 
 def test_a_sensor_that_calibrates_itself_gets_a_pattern_for_each_stretch(tmp_path: Path) -> None:

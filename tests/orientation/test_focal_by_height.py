@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, replace
+from dataclasses import replace
 
 import numpy as np
 import pytest
 
 from pipeline.flight import FirstPose, Flight
-from pipeline.geometry.cameras import Camera
+from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.geometry.rotations import enu_from_cam
-from pipeline.orientation.lens_checks import revise_lenses, warn_of_heights
+from pipeline.georeferencing._logged_flight import Frame, LoggedFlight
+from pipeline.orientation._lens_changes import apply_lens_changes
+from pipeline.orientation.lens_checks import KnownScale, check_lenses, describe_surprising_heights
 from pipeline.orientation.model import Orientation
+from pipeline.readers.photos.camera_intrinsics import CameraCalibration
 
 LENS, NAMES = Camera("pinhole", 640, 512, 500.0, 500.0, 319.5, 255.5), ("a", "b", "c")
-FRAMES = [{"frame_id": name, "camera_id": "one", "usable": True, "above_takeoff_m": 100.0} for name in NAMES]
+
+
+def tagged(focal_sigma: float) -> LoggedFlight:
+    frames = [Frame(name, "one", above_takeoff_m=100.0) for name in NAMES]
+    return LoggedFlight(frames, {"one": CameraCalibration(LENS, "tags", LensSigmas(focal_sigma, 0.0, 0.0, 0.0, 0.0))})
 
 
 def oriented(
@@ -40,17 +47,17 @@ def oriented(
     [(0.2, 40.0, 1250.0, False), (0.2, 80.0, 500.0, False), (0.04, 40.0, 500.0, True), (0.04, 170.0, 500.0, False)],
 )
 def test_height_above_takeoff(sigma: float, depth_m: float, focal_px: float, warns: bool, confirmed: bool) -> None:
-    cameras = {"one": asdict(LENS) | {"sigma_focal": sigma, "source": "tags"}}
     found = oriented(depth_m, confirmed=confirmed)
-    assert len(revise_lenses(FRAMES, cameras, found)) == (focal_px != 500.0)
-    assert cameras["one"]["fx"] == pytest.approx(focal_px)
-    assert len(warn_of_heights(FRAMES, cameras, found)) == warns
+    changes = check_lenses(tagged(sigma), found, KnownScale())
+    assert len(changes) == (focal_px != 500.0)
+    log = apply_lens_changes(tagged(sigma), changes)
+    assert log.lenses["one"].camera.fx == pytest.approx(focal_px)
+    assert len([*describe_surprising_heights(log, found)]) == warns
 
 
 @pytest.mark.parametrize(
     ("pitches_deg", "focal_px"), [((-90.0, -78.0), 500.0), ((-60.0, -60.0), 900.0), ((-90.0, -50.0), 900.0)]
 )
 def test_only_photos_that_really_tilt_give_a_focal_length(pitches_deg: tuple[float, float], focal_px: float) -> None:
-    cameras = {"one": asdict(LENS) | {"sigma_focal": 0.04, "source": "tags"}}
-    revise_lenses(FRAMES, cameras, oriented(180.0, pitches_deg, 900.0))
-    assert cameras["one"]["fx"] == focal_px
+    changes = check_lenses(tagged(0.04), oriented(180.0, pitches_deg, 900.0), KnownScale())
+    assert apply_lens_changes(tagged(0.04), changes).lenses["one"].camera.fx == focal_px

@@ -13,15 +13,18 @@ from pipeline.engine.work import Work
 from pipeline.flight import FirstPose, Flight
 from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.geometry.poses import CameraPose, MeasuredPose
+from pipeline.georeferencing._logged_flight import Frame, LoggedFlight
 from pipeline.images.image_files import ImageFile
 from pipeline.orientation._hover import check_baseline
+from pipeline.orientation._lens_changes import apply_lens_changes
 from pipeline.orientation._starts import _keeps_positions
 from pipeline.orientation.links import LinkFeatures
 from pipeline.orientation.log_checks import judge_log
 from pipeline.orientation.model import orient_photos
 from pipeline.orientation.options import ALL_RULES
 from pipeline.orientation.reconstruction import Reconstruction
-from pipeline.orientation.zoom import separate_zoomed_photos
+from pipeline.orientation.zoom import find_zooms
+from pipeline.readers.photos.camera_intrinsics import CameraCalibration
 from tests.support.scenes.feature_scenes import features
 from tests.support.scenes.survey_orientation import COMMON, OWN, attitude
 
@@ -77,10 +80,9 @@ def list_replaced(found):
 
 
 def count_lenses(found):
-    frames = [{"frame_id": name, "camera_id": "lens"} for name in found.flight.logged_poses]
-    cameras = {"lens": {"sigma_focal": UNKNOWN.focal, "fx": GUESS.fx, "fy": GUESS.fy}}
-    separate_zoomed_photos(Work(), frames, cameras, found, ALL_RULES)
-    return len(cameras)
+    frames = [Frame(name, "lens") for name in found.flight.logged_poses]
+    log = LoggedFlight(frames, {"lens": CameraCalibration(GUESS, "a guess", UNKNOWN)})
+    return len(apply_lens_changes(log, find_zooms(Work(), log, found, ALL_RULES)).lenses)
 
 
 @pytest.mark.parametrize(
@@ -139,6 +141,6 @@ def test_two_photos_after_a_long_hover_give_the_scale(orient_flight):
 @pytest.mark.parametrize("turn_deg", [0.0, pytest.param(20.0, marks=pytest.mark.slow)])
 def test_a_hover_is_refused_for_its_baseline(orient_flight, turn_deg):
     truth = fly([turn_deg] * 4, 0.1)
-    frames = [{"frame_id": name, "above_takeoff_m": HEIGHT_M} for name in truth]
+    frames = [Frame(name, above_takeoff_m=HEIGHT_M) for name in truth]
     with pytest.raises(EmptyResultError, match="no baseline"):
         check_baseline(frames, orient_flight(truth, 1300.0))

@@ -1,13 +1,17 @@
 """Cameras with known faults in their tags against the lens that the photos show."""
 
-from dataclasses import asdict, replace
+from dataclasses import replace
 
 import numpy as np
 import pytest
 
 from pipeline.engine.errors import MissingInformationError
-from pipeline.orientation.lens_checks import revise_lenses, separate_turned_photos
+from pipeline.georeferencing._logged_flight import Frame, LoggedFlight
+from pipeline.orientation._lens_changes import apply_lens_changes
+from pipeline.orientation.lens_checks import KnownScale, check_lenses, find_turned_photos, needs_height
 from pipeline.orientation.log_checks import judge_log
+from pipeline.orientation.options import ALL_RULES
+from pipeline.readers.photos.camera_intrinsics import CameraCalibration
 from tests.support.scenes.survey_orientation import (
     HEIGHT_M,
     LENS,
@@ -25,25 +29,27 @@ def with_focal(focal_px):
     return replace(LENS, fx=focal_px, fy=focal_px)
 
 
-def tagged(lens, **columns):
-    """The rows of `cameras`, by camera_id."""
-    sigmas = {f"sigma_{name}": value for name, value in asdict(LENS_SIGMAS).items()}
-    return {"cam": {"camera_id": "cam", **asdict(lens), "source": "EXIF", **sigmas, **columns}}
+def tagged(camera, focal_sigma=LENS_SIGMAS.focal, above_takeoff_m=None, centre_m=np.nan):
+    lens = CameraCalibration(camera, "EXIF", replace(LENS_SIGMAS, focal=focal_sigma))
+    frames = [Frame(name, "cam", above_takeoff_m=above_takeoff_m, centre_m=np.full(3, centre_m)) for name in OBLIQUE]
+    return LoggedFlight(frames, {"cam": lens})
 
 
-def frame_rows(above_takeoff_m=None):
-    alike = {"camera_id": "cam", "usable": True, "above_takeoff_m": above_takeoff_m}
-    return [{"frame_id": name, "image": f"{name}.jpg", **alike} for name in OBLIQUE]
+def revise(log, found, height_m=None):
+    """The lens after its check."""
+    return apply_lens_changes(log, check_lenses(log, found, KnownScale(height_m))).lenses["cam"]
 
 
 @pytest.mark.parametrize(("stated_px", "sigma"), [(1000.0, 0.02), (1900.0, 0.02), (1450.0, GUESSED)])
 def test_a_wrong_or_guessed_focal_length_is_replaced(stated_px, sigma):
-    cameras = tagged(with_focal(stated_px), sigma_focal=sigma)
-    (phrase,) = revise_lenses(frame_rows(), cameras, orientation_of(OBLIQUE))
-    assert phrase.endswith("focal length of cam (about 1400 px from matches between photos)")
-    assert ("unknown" in phrase) == (sigma == GUESSED)
-    assert (cameras["cam"]["fx"], cameras["cam"]["fy"]) == pytest.approx((1400.0, 1400.0))
-    assert 0.02 < cameras["cam"]["sigma_focal"] < GUESSED
+    log = tagged(with_focal(stated_px), sigma)
+    (change,) = check_lenses(log, orientation_of(OBLIQUE), KnownScale())
+    assert change.describe().endswith("focal length of cam (about 1400 px from matches between photos)")
+    assert ("unknown" in change.describe()) == (sigma == GUESSED)
+    lens = change.lenses["cam"]
+    assert (lens.camera.fx, lens.camera.fy) == pytest.approx((1400.0, 1400.0))
+    assert 0.02 < lens.sigmas.focal < GUESSED
+    assert log.lenses["cam"].camera.fx == stated_px
 
 
 @pytest.mark.parametrize(
@@ -56,9 +62,7 @@ def test_a_wrong_or_guessed_focal_length_is_replaced(stated_px, sigma):
     ],
 )
 def test_a_stated_focal_length_stays_unless_the_photos_disprove_it(stated_px, found):
-    cameras = tagged(with_focal(stated_px))
-    assert revise_lenses(frame_rows(), cameras, found) == []
-    assert cameras == tagged(with_focal(stated_px))
+    assert check_lenses(tagged(with_focal(stated_px)), found, KnownScale()) == []
 
 
 def looking_down_with(focal_px):
@@ -70,24 +74,27 @@ def looking_down_with(focal_px):
 
 
 def test_looking_down_the_height_above_take_off_gives_the_focal_length():
-    cameras = tagged(with_focal(1000.0), sigma_focal=GUESSED)
-    revise_lenses(frame_rows(HEIGHT_M), cameras, looking_down_with(1100.0))
-    assert cameras["cam"]["fx"] == pytest.approx(LENS.fx)
-    assert cameras["cam"]["source"] == "the height above take-off"
+    lens = revise(tagged(with_focal(1000.0), GUESSED, HEIGHT_M), looking_down_with(1100.0))
+    assert lens.camera.fx == pytest.approx(LENS.fx)
+    assert lens.source == "the height above take-off"
 
 
 def test_looking_down_a_known_height_overrules_that_above_take_off():
-    cameras = tagged(with_focal(1000.0), sigma_focal=GUESSED)
-    revise_lenses(frame_rows(0.4 * HEIGHT_M), cameras, looking_down_with(1100.0), read_height=lambda: HEIGHT_M)
-    assert (cameras["cam"]["fx"], cameras["cam"]["sigma_focal"]) == pytest.approx((LENS.fx, 0.04))
+    lens = revise(tagged(with_focal(1000.0), GUESSED, 0.4 * HEIGHT_M), looking_down_with(1100.0), HEIGHT_M)
+    assert (lens.camera.fx, lens.sigmas.focal) == pytest.approx((LENS.fx, 0.04))
+
+
+@pytest.mark.parametrize(("sigma", "is_nadir"), [(GUESSED, True), (GUESSED, False), (0.02, True)])
+def test_only_a_doubtful_lens_that_looks_down_needs_a_height(sigma, is_nadir):
+    found = looking_down_with(1100.0) if is_nadir else orientation_of(OBLIQUE)
+    assert needs_height(tagged(LENS, sigma), found, ALL_RULES) == (sigma == GUESSED and is_nadir)
 
 
 def test_looking_down_without_a_height_keeps_the_guess_but_needs_positions():
-    cameras = tagged(with_focal(1000.0), sigma_focal=GUESSED)
-    assert revise_lenses([row | {"east_m": 0.0} for row in frame_rows()], cameras, looking_down_with(1100.0)) == []
-    assert cameras == tagged(with_focal(1000.0), sigma_focal=GUESSED)
+    found = looking_down_with(1100.0)
+    assert check_lenses(tagged(with_focal(1000.0), GUESSED, centre_m=0.0), found, KnownScale()) == []
     with pytest.raises(MissingInformationError, match="the focal length is unknown"):
-        revise_lenses([row | {"east_m": None} for row in frame_rows()], cameras, looking_down_with(1100.0))
+        check_lenses(tagged(with_focal(1000.0), GUESSED), found, KnownScale())
 
 
 @pytest.mark.parametrize(
@@ -95,19 +102,16 @@ def test_looking_down_without_a_height_keeps_the_guess_but_needs_positions():
 )
 def test_only_a_wide_lens_with_strong_barrel_distortion_is_a_fisheye(focal_px, k1, model):
     """An equidistant lens maps r to atan(r) = r (1 - r^2 / 3 + ...)."""
-    cameras = tagged(with_focal(focal_px))
     seen = replace(with_focal(focal_px), model="brown", distortion=(k1, 0.0, 0.0, 0.0, 0.0))
-    revise_lenses(frame_rows(), cameras, orientation_of(OBLIQUE, lens=seen))
-    assert cameras["cam"]["model"] == model
+    assert revise(tagged(with_focal(focal_px)), orientation_of(OBLIQUE, lens=seen)).camera.model == model
 
 
 @pytest.mark.parametrize(("k1", "model"), [(1 / 3, "pinhole"), (0.06, "fisheye")])
 def test_an_action_camera_that_straightens_its_photos_is_no_fisheye(k1, model):
     """A pinhole maps the angle t to tan(t) = t (1 + t^2 / 3 + ...)."""
     nominal = replace(with_focal(900.0), model="fisheye", distortion=(0.0,) * 4)
-    cameras, seen = tagged(nominal), replace(nominal, distortion=(k1, 0.0, 0.0, 0.0))
-    revise_lenses(frame_rows(), cameras, orientation_of(OBLIQUE, lens=seen))
-    assert cameras["cam"]["model"] == model
+    seen = replace(nominal, distortion=(k1, 0.0, 0.0, 0.0))
+    assert revise(tagged(nominal), orientation_of(OBLIQUE, lens=seen)).camera.model == model
 
 
 UPRIGHT = replace(LENS, width=1200, height=1600, cx=590.0, cy=810.0)
@@ -119,20 +123,19 @@ def verdicts_with_one_turned(quarters):
 
 @pytest.mark.parametrize(("lens", "quarters"), [(UPRIGHT, 1), (LENS, 2), (UPRIGHT, 3)])
 def test_a_turned_photo_gets_a_camera_of_its_own(lens, quarters):
-    frames, cameras, name = frame_rows(), tagged(lens, readout_s=0.03), f"cam-turned{90 * quarters}"
-    assert separate_turned_photos(frames, cameras, verdicts_with_one_turned(quarters))
-    assert {row["frame_id"]: row["camera_id"] for row in frames if row["camera_id"] != "cam"} == {"f07": name}
-    assert cameras["cam"] == tagged(lens, readout_s=0.03)["cam"]
-    own = cameras[name]
-    assert (own["cx"], own["cy"]) == ((lens.width - 1) / 2, (lens.height - 1) / 2)
+    given = tagged(replace(lens, readout_s=0.03))
+    name = f"cam-turned{90 * quarters}"
+    log = apply_lens_changes(given, find_turned_photos(given, verdicts_with_one_turned(quarters)))
+    assert {frame.frame_id: frame.camera_id for frame in log.frames if frame.camera_id != "cam"} == {"f07": name}
+    assert log.lenses["cam"] == given.lenses["cam"]
+    own = log.lenses[name]
+    assert (own.camera.cx, own.camera.cy) == ((lens.width - 1) / 2, (lens.height - 1) / 2)
     # The true principal point is 14 px from the centre, and the rows may be read in any direction.
-    assert own["sigma_centre_px"] > 14.0
-    assert own["readout_s"] == 0.0
-    assert own["sigma_readout_s"] >= 0.03
+    assert own.sigmas.centre_px > 14.0
+    assert own.camera.readout_s == 0.0
+    assert own.sigmas.readout_s >= 0.03
 
 
 @pytest.mark.parametrize("quarters", [0, 1, 3])
 def test_a_wide_photo_was_not_turned_by_a_quarter(quarters):
-    frames, cameras = frame_rows(), tagged(LENS)
-    assert not separate_turned_photos(frames, cameras, verdicts_with_one_turned(quarters))
-    assert (frames, cameras) == (frame_rows(), tagged(LENS))
+    assert find_turned_photos(tagged(LENS), verdicts_with_one_turned(quarters)) == []

@@ -9,8 +9,11 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.poses import CameraPose
+from pipeline.georeferencing._logged_flight import Frame
+from pipeline.georeferencing.ingest_tables import tabulate_frames
 from pipeline.georeferencing.log_streams import Mount
-from pipeline.orientation.log_checks import correct_frame, judge_log, list_overruled, suggest_mount
+from pipeline.orientation._frame_corrections import correct_pose
+from pipeline.orientation.log_checks import judge_log, list_overruled, suggest_mount
 from tests.support.scenes.survey_orientation import COMMON, attitude, orientation_of, true_poses, with_turned_pixels
 
 NAME = "f07"
@@ -33,10 +36,10 @@ def blamed(found):
 
 def corrected(found, origin=None):
     """The row of NAME in `frames` after its correction."""
-    row = {"frame_id": NAME, "pose_source": "tags", "problem": "", "above_takeoff_m": 50.0}
-    row |= dict(zip(POSITION, found.flight.logged_poses[NAME].centre, strict=True))
-    row |= {prefix + column: 0.1 for prefix in ("sigma_", "own_sigma_") for column in (*POSITION, *ANGLES)}
-    correct_frame(row, judge_log(found)[NAME], found, origin)
+    sigmas = np.full(6, 0.1)
+    centre_m = found.flight.logged_poses[NAME].centre
+    frame = Frame(NAME, centre_m=centre_m, above_takeoff_m=50.0, sigmas=sigmas, own_sigmas=sigmas, pose_source="tags")
+    (row,) = tabulate_frames([correct_pose(frame, judge_log(found)[NAME], found, origin)]).to_pylist()
     return row
 
 

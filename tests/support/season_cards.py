@@ -2,14 +2,21 @@
 
 import csv
 import struct
+import subprocess
+import sys
+import time
+from contextlib import suppress
 
+import psutil
 import pyarrow.parquet as pq
+import pytest
 
-from tests.support.flights import epitransfer_process
+from tests.support.flights import PROGRAM, epitransfer_process
 
 STAGES = "[ingest]\n[pair]\n[match]\n[refine]\n[depth]\n[fuse]\n"
 # By the degrees west of each site, its UTM zone. Their coordinates in these zones are the same.
 ZONES = {78: 32617, 18: 32627}
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="signals, and processes that start as copies")
 
 
 def write_flight(folder, photos, *, month=6, west_deg=78, count=4):
@@ -49,3 +56,23 @@ def list_held(folder):
     return [
         row | {"dataset": table.parent.name} for table in tables for row in pq.ParquetFile(table).read().to_pylist()
     ]
+
+
+def kill_during_a_call(folder, whom, rng):
+    """Whatever runs shortly after the first flight has begun."""
+    logs_before = sum(log.stat().st_size for log in folder.glob("runs/.season/*.log"))
+    words = [*PROGRAM, "season", folder, "--no-sites", "--jobs", "2"]
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as call:
+        while (
+            call.poll() is None and sum(log.stat().st_size for log in folder.glob("runs/.season/*.log")) == logs_before
+        ):
+            time.sleep(0.02)
+        time.sleep(rng.uniform(0.0, 2.0))
+        family = []
+        with suppress(psutil.Error, IndexError):
+            command = psutil.Process(call.pid)
+            family = command.children(recursive=True)
+            workers = [one for one in family if one.ppid() != call.pid]
+            rng.choice({"command": [command], "flight": command.children(), "worker": workers or family}[whom]).kill()
+    _, alive = psutil.wait_procs(family, timeout=20.0)
+    assert [one for one in alive if one.status() != psutil.STATUS_ZOMBIE] == []

@@ -7,12 +7,11 @@ from dataclasses import replace
 from typing import Any
 
 import numpy as np
-import pyarrow as pa
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.progress import pluralize
 from pipeline.geometry.cameras import Camera
-from pipeline.georeferencing.control_points import GroundControlPoint, image_paths, match_observations
+from pipeline.georeferencing.control_points import GroundControlPoint, match_observations
 from pipeline.readers.text.control_points import GcpList, load_control_points, point_key
 from pipeline.readers.text.known_lengths import KnownLength, load_lengths, surveyed_list
 from pipeline.refinement.control.length_scale import MarkedLengths
@@ -39,9 +38,9 @@ def read_length_lists(distances: _Setting, control_points: str | None) -> tuple[
 
 
 def load_marked_lengths(
-    distances: _Setting, control_points: str | None, frames: pa.Table, cameras: Mapping[str, Camera]
+    distances: _Setting, control_points: str | None, images: Mapping[str, str], cameras: Mapping[str, Camera]
 ) -> tuple[MarkedLengths, list[str]]:
-    """The lengths with their marks in the frames that have `cameras`, and warnings."""
+    """The lengths with their marks in the frames that have `cameras`, and warnings. `images` has their paths."""
     (lengths, lists), points, warnings = (
         read_length_lists(distances, control_points),
         dict[str, GroundControlPoint](),
@@ -53,9 +52,7 @@ def load_marked_lengths(
         warnings += [] if is_survey else [f"known lengths: {listed.where}: {text}" for text in listed.losses]
         if not listed.points:
             continue
-        found, left_out = match_observations(
-            listed, np.zeros((len(listed.points), 3)), 1.0, image_paths(frames), cameras
-        )
+        found, left_out = match_observations(listed, np.zeros((len(listed.points), 3)), 1.0, images, cameras)
         points = {point.name.casefold(): point for point in found} | points
         if left_out and not is_survey:
             row, why = next(iter(left_out.items()))

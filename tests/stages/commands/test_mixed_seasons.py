@@ -19,9 +19,18 @@ from stages.commands._season.collection import collect_cards
 from stages.commands._season.layout import Season, SeasonOptions
 from stages.commands._season.shared_inputs import FlownPhotos, select_tiles
 from stages.commands._season.table import list_flights
-from tests.stages.commands.test_season import kill_during_a_call, on_linux
 from tests.support.flights import epitransfer
-from tests.support.season_cards import STAGES, ZONES, list_control_rows, list_held, map_season, read_rows, write_flight
+from tests.support.season_cards import (
+    STAGES,
+    ZONES,
+    kill_during_a_call,
+    list_control_rows,
+    list_held,
+    map_season,
+    on_linux,
+    read_rows,
+    write_flight,
+)
 
 pytestmark = pytest.mark.slow
 HEIGHTS = ("takeoff", "ellipsoidal", "local")

@@ -8,9 +8,6 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
-import time
-from contextlib import suppress
 from pathlib import Path
 from unittest import mock
 
@@ -29,11 +26,10 @@ from tests.support.files.recordings import record_flight
 from tests.support.files.simulated_bags import write_ros2
 from tests.support.files.simulated_ulog import encode_ulog
 from tests.support.flights import PROGRAM, SMALL, epitransfer, tree
-from tests.support.season_cards import STAGES, list_held, map_season, read_rows
+from tests.support.season_cards import STAGES, kill_during_a_call, list_held, map_season, on_linux, read_rows
 
 PROJECT = Path(__file__).parents[3]
 WORKFLOW = STAGES + '[export]\nfiles = [{ to = "points.parquet" }, { to = "points.laz" }]\n'
-on_linux = pytest.mark.skipif(sys.platform != "linux", reason="signals, and processes that start as copies")
 
 
 def write_card(folder, photos, mark, count=None):
@@ -94,26 +90,6 @@ def test_six_cards_of_all_kinds(small_flight, tmp_path):
 
 def read_files(folder):
     return {name: content for name, content in tree(folder).items() if not name.startswith(".")}
-
-
-def kill_during_a_call(folder, whom, rng):
-    """Whatever runs shortly after the first flight has begun."""
-    logs_before = sum(log.stat().st_size for log in folder.glob("runs/.season/*.log"))
-    words = [*PROGRAM, "season", folder, "--no-sites", "--jobs", "2"]
-    with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as call:
-        while (
-            call.poll() is None and sum(log.stat().st_size for log in folder.glob("runs/.season/*.log")) == logs_before
-        ):
-            time.sleep(0.02)
-        time.sleep(rng.uniform(0.0, 2.0))
-        family = []
-        with suppress(psutil.Error, IndexError):
-            command = psutil.Process(call.pid)
-            family = command.children(recursive=True)
-            workers = [one for one in family if one.ppid() != call.pid]
-            rng.choice({"command": [command], "flight": command.children(), "worker": workers or family}[whom]).kill()
-    _, alive = psutil.wait_procs(family, timeout=20.0)
-    assert [one for one in alive if one.status() != psutil.STATUS_ZOMBIE] == []
 
 
 @on_linux

@@ -8,12 +8,12 @@ import numpy as np
 from scipy.interpolate import CubicSpline
 from scipy.spatial.transform import Rotation
 
+from pipeline.georeferencing._located_photos import admit_without_attitude
 from pipeline.georeferencing.exposure_marks import MarkFile, assign_marks
 from pipeline.georeferencing.ingest_findings import list_problems
 from pipeline.georeferencing.ingest_tables import build_tables
 from pipeline.georeferencing.log_streams import Mount, select_streams
 from pipeline.georeferencing.photo_poses import georeference
-from pipeline.orientation.oriented_tables import admit_without_attitude
 from pipeline.readers.log_formats import read_log
 from pipeline.readers.photos.mrk import read_marks
 from pipeline.readers.photos.photo_records import read_photo

@@ -9,7 +9,7 @@ from pipeline.engine.facts import Cause, DepthFacts, ModelPlacement, PlacedBy, R
 from pipeline.engine.findings import FINDINGS, Doubt
 from pipeline.flight import FirstPose
 from pipeline.georeferencing.control_points import GroundControlPoint
-from pipeline.orientation.moved_tables import move_pose
+from pipeline.orientation.parts import move_pose
 from pipeline.orientation.survey_placement import fit_survey
 from pipeline.refinement.control.agreement import Datums
 from pipeline.refinement.flight._control_path import NO_DATUM, describe_control, weigh_control

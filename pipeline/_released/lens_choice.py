@@ -1,4 +1,4 @@
-"""Chooses the lens of a rig whose photos give the geometry."""
+"""The choice of the lens of a rig, with a function that orients photos."""
 
 from __future__ import annotations
 
@@ -10,13 +10,11 @@ from pipeline.engine.errors import EpiTransferError
 from pipeline.engine.facts import IngestFacts, PlacedBy
 from pipeline.engine.work import Work
 from pipeline.georeferencing.ingest import select_photos
-from pipeline.georeferencing.photo_sets import rank_bands
-from pipeline.readers.photos.makers import BandKind
+from pipeline.orientation._band_choice import describe_failed_band, find_spare_band, is_clearly_better, rate_orientation
+from pipeline.orientation._log_support import LogRole
 from pipeline.readers.photos.photo_records import PhotoRecord
 
 _Result = TypeVar("_Result")
-# A lens has failed if it orients a smaller share of its photos. Photos that contradict their positions count half.
-_LEAST_SHARE = 0.67
 
 
 def orient_best_lens(
@@ -24,14 +22,14 @@ def orient_best_lens(
 ) -> tuple[IngestFacts, _Result]:
     """Calls `orient` with one photo of each exposure. If the best lens fails and the next does not, takes that."""
     records, remark = select_photos(photos)
-    spare = rank_bands([other for one in records for other in one.other_lenses if other.band.kind < BandKind.ZOOM])
     facts, result = orient(records)
-    if spare and _rate(facts, len(records)) < _LEAST_SHARE:
-        others, other_remark = select_photos(photos, spare[0])
+    rating = _rate(facts, len(records))
+    if band := find_spare_band(records, rating):
+        others, other_remark = select_photos(photos, band)
         with suppress(EpiTransferError):
             second = orient(others)
-            if _rate(second[0], len(records)) > _rate(facts, len(records)) / _LEAST_SHARE:
-                work.warn(f"the {rank_bands(records)[0].name} photos do not fit together, so the next lens is used")
+            if is_clearly_better(_rate(second[0], len(records)), rating):
+                work.warn(describe_failed_band(records))
                 (facts, result), remark = second, other_remark
     if remark:
         work.warn(remark)
@@ -42,4 +40,5 @@ def _rate(facts: IngestFacts, exposures: int) -> float:
     if not facts.orientation or facts.orientation.log_confirmed:
         return 1.0
     is_loose = facts.placement is not None and facts.placement.by is PlacedBy.POSITIONS
-    return facts.orientation.frames_oriented / exposures * (0.5 if is_loose else 1.0)
+    role = LogRole.PLACEMENT if is_loose else LogRole.PRIORS
+    return rate_orientation(role, facts.orientation.frames_oriented, exposures)

@@ -1,4 +1,4 @@
-"""Moves the tables of an oriented model into another frame."""
+"""Moves the tables of an oriented model into another frame. Runs move a `SurveyedModel` before there are tables."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from pipeline._released.ingest_rows import read_frame
 from pipeline.flight import REPLACED, FirstPose, Flight, camera_pose_row
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.groups import label_components
-from pipeline.orientation.log_checks import write_angles
+from pipeline.georeferencing.ingest_tables import tabulate_frames
+from pipeline.orientation._surveyed_model import SurveyedModel
 from pipeline.orientation.parts import move_pose
 from pipeline.orientation.placement import Similarity
-from schemas import FIRST_POSES, FRAMES, TIE_POINTS
+from schemas import FIRST_POSES, TIE_POINTS
 
 _Tables = Mapping[str, pa.Table]
-_POSITION = ("east_m", "north_m", "up_m")
-_PLACE = ("latitude_deg", "longitude_deg", "height_m")
 
 
 def load_model(tables: _Tables) -> dict[str, FirstPose]:
@@ -47,19 +47,9 @@ def move_tables(
 
     `heights` is the datum of that frame, and `noise_m` (3,) the error of the place of the whole model.
     """
-    poses, rows = {name: move_pose(pose, moved) for name, pose in model.items()}, tables["frames"].to_pylist()
-    for row in rows:
-        if (pose := poses.get(row["frame_id"])) is None:
-            if row["usable"]:
-                row.update(usable=False, problem="it is not joined to the largest part of the photos")
-            row.update(dict.fromkeys((*_PLACE, *_POSITION)), geoid_m=None, height_datum=heights)
-            continue
-        place = map(float, origin.geodetic_from_enu(pose.centre)) if origin else (None, None, float(pose.centre[2]))
-        row.update(zip(_PLACE, place, strict=True), geoid_m=None, height_datum=heights, **camera_pose_row(pose))
-        write_angles(row, pose.rotation, origin)
-        for column, common_m in zip(_POSITION, noise_m, strict=True):
-            own_m = moved.scale * row[f"own_sigma_{column}"]
-            row.update({f"own_sigma_{column}": own_m, f"sigma_{column}": float(np.hypot(own_m, common_m))})
+    surveyed = SurveyedModel(model, moved, origin, heights, noise_m)
+    frames = tabulate_frames([surveyed.move_frame(read_frame(row)) for row in tables["frames"].to_pylist()])
+    poses = {name: move_pose(pose, moved) for name, pose in model.items()}
     first = FIRST_POSES.from_rows(
         {"frame_id": name, **camera_pose_row(pose), "distance_m": pose.distance_m, **dict.fromkeys(REPLACED, True)}
         for name, pose in poses.items()
@@ -70,4 +60,4 @@ def move_tables(
     )
     columns = {name: ties[name] for name in ties.column_names}
     ties = TIE_POINTS.from_columns(columns | {"depth_m": np.float32(moved.scale) * ties["depth_m"].to_numpy()})
-    return {**tables, "frames": FRAMES.from_rows(rows), "first_poses": first, "tie_points": ties, "overlaps": overlaps}
+    return {**tables, "frames": frames, "first_poses": first, "tie_points": ties, "overlaps": overlaps}

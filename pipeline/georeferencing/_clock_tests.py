@@ -1,0 +1,72 @@
+"""Tests times of the photos in a log: the logged poses must fit the matches between photos."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from pipeline.geometry.arrays import Floats
+from pipeline.geometry.epipolar import epipolar_arc_distance
+from pipeline.georeferencing._track_offset import choose_offset
+from pipeline.georeferencing.camera_clock import ClockMatch
+from pipeline.georeferencing.camera_pose import camera_poses
+from pipeline.georeferencing.log_streams import LogStreams
+from pipeline.readers.flight_log import NS_PER_S
+
+_FEWEST_PAIRS = 5
+_REACH_S, _STEP_S = 3.0, 0.05
+# Larger errors of a pair say nothing about the clock.
+_LARGEST_ERROR_RAD = np.radians(5.0)
+_CLOCK_FLOOR_RAD = np.radians(0.1)
+# Offsets that differ by more than this are rivals.
+_APART_S = 0.5
+
+PairRays = tuple[int, int, Floats, Floats]
+"""Indices of two photos, and (n, 3) unit rays of their matches in each camera."""
+
+
+def can_test_clock(streams: LogStreams, match: ClockMatch) -> bool:
+    """Whether the log has attitudes at the times of the photos."""
+    return bool(np.any(np.isfinite(camera_poses(streams, match.log_ns).rotation)))
+
+
+def refine_clock_offset(pairs: Sequence[PairRays], streams: LogStreams, match: ClockMatch) -> ClockMatch:
+    """Corrects an unconfirmed clock offset so that the logged poses fit the matches, if the result is clear."""
+    if len(pairs) < _FEWEST_PAIRS:
+        return match
+    offsets = np.arange(-round(_REACH_S / _STEP_S), round(_REACH_S / _STEP_S) + 1, dtype=np.float64) * _STEP_S
+    errors = np.array([measure_pair_errors(pairs, streams, match, offset) for offset in offsets.tolist()])
+    # Unknown poses count as wrong ones.
+    errors = np.nan_to_num(errors, nan=_LARGEST_ERROR_RAD)
+    # The errors of the pairs have long tails: their sum is the likelihood of a Laplace distribution.
+    costs = errors.sum(axis=1) / max(float(errors.mean(axis=1).min()), _CLOCK_FLOOR_RAD)
+    found = choose_offset(offsets, costs, _APART_S)
+    if not found or found[0] in {0, len(offsets) - 1}:
+        return match
+    offset_s, sigma_s = float(offsets[found[0]]), found[1]
+    return replace(
+        match,
+        log_ns=match.log_ns + round(offset_s * NS_PER_S),
+        sigma_s=np.full(len(match.sigma_s), sigma_s),
+        method=f"{match.method}, corrected by matches between photos",
+        offset_s=match.offset_s + offset_s,
+        offset_sigma_s=sigma_s,
+        anchors=len(pairs),
+        note="",
+    )
+
+
+def measure_pair_errors(
+    pairs: Sequence[PairRays], streams: LogStreams, match: ClockMatch, offset_s: float = 0.0
+) -> Floats:
+    """Median epipolar error of each pair, rad, if all photos were taken `offset_s` later."""
+    poses = camera_poses(streams, match.log_ns + round(offset_s * NS_PER_S))
+    errors = []
+    for ref, src, in_ref, in_src in pairs:
+        towards = poses.centre_m[ref] - poses.centre_m[src]
+        rays = in_ref @ poses.rotation[ref].T, in_src @ poses.rotation[src].T
+        towards /= max(float(np.linalg.norm(towards)), 1e-12)
+        errors.append(np.median(epipolar_arc_distance(*rays, towards)))
+    return np.minimum(errors, _LARGEST_ERROR_RAD)

@@ -118,9 +118,9 @@ def text(name: str, meaning: str, *, nullable: bool = False) -> Column:
     return Column(name, pa.string(), meaning, nullable=nullable)
 
 
-def flag(name: str, meaning: str) -> Column:
+def flag(name: str, meaning: str, *, nullable: bool = False) -> Column:
     """A yes/no column."""
-    return Column(name, pa.bool_(), meaning)
+    return Column(name, pa.bool_(), meaning, nullable=nullable)
 
 
 def float64(name: str, unit: str, meaning: str, *, frame: str = "", nullable: bool = False) -> Column:

@@ -33,7 +33,7 @@ def sigma_columns(part: str = "") -> tuple[Column, ...]:
 
 FRAMES = TableSchema(
     "frames",
-    7,
+    8,
     "Images with their logged poses.",
     (
         text("frame_id", "File name without extension; for repeated names, the shortest unique path."),
@@ -100,5 +100,7 @@ FRAMES = TableSchema(
             "One sigma of the lever arm on each axis; a part of the total sigmas. Null like sigma_delay_s.",
             nullable=True,
         ),
+        text("logged_source", "As pose_source, before the photos replaced any value.", nullable=True),
+        flag("position_replaced", "Whether the position comes from the photos.", nullable=True),
     ),
 )

@@ -5,6 +5,7 @@ A new nullable column needs nothing here: it is null in earlier tables. Any othe
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -18,6 +19,7 @@ _VERSION = b"epitransfer:version"
 _NEIGHBOURS = 9
 # Keeps weights finite where points lie exactly in a plane.
 _LEAST_SIGMA_M = 1e-4
+_REPLACED = re.compile(r"(?:^|, )(\w+) from matches between photos")
 
 _Columns = dict[str, Any]
 
@@ -30,6 +32,15 @@ def _cameras(table: pa.Table) -> _Columns:
 
 def _refined_cameras(table: pa.Table) -> _Columns:
     return _cameras(table) | {"lens_errors": [[0.0] * 60] * len(table), "lens_covariance": [[0.0] * 100] * len(table)}
+
+
+def _frames(table: pa.Table) -> _Columns:
+    """Only the words of `pose_source` said what the photos had replaced."""
+    sources = table.column("pose_source").to_pylist()
+    return {
+        "logged_source": [_REPLACED.sub("", source) for source in sources],
+        "position_replaced": ["position" in _REPLACED.findall(source) for source in sources],
+    }
 
 
 def _poses(table: pa.Table) -> _Columns:
@@ -77,6 +88,7 @@ def _points(table: pa.Table) -> _Columns:
 _STEPS: Mapping[tuple[str, int], Callable[[pa.Table], _Columns]] = {
     ("cameras", 1): _cameras,
     ("refined_cameras", 1): _refined_cameras,
+    **{("frames", version): _frames for version in range(1, 8)},
     ("matches", 2): lambda table: {"matcher": [""] * len(table)},
     ("poses", 2): _poses,
     ("relative_poses", 2): _relative_poses,

@@ -143,6 +143,7 @@ def _describe_photo(record: PhotoRecord, root: str, clock_offset_s: float) -> Fr
     if time and record.time_source != "mrk" and not record.placed_by_log:
         time += timedelta(seconds=clock_offset_s)
     sources = [part.source for part in (record.position, record.attitude) if part is not None]
+    logged_source = ", ".join(dict.fromkeys(sources))
     return Frame(
         frame_id=record.frame_id,
         camera_id=_name_camera(record),
@@ -154,7 +155,8 @@ def _describe_photo(record: PhotoRecord, root: str, clock_offset_s: float) -> Fr
         above_takeoff_m=record.relative_m,
         velocity_m_s=_fill_up(record.velocity_m_s or ()),
         turn_deg_s=_fill_up(record.turn_deg_s or ()),
-        pose_source=", ".join(dict.fromkeys(sources)),
+        pose_source=logged_source,
+        logged_source=logged_source,
         usable=not record.problem,
         problem=record.problem or "; ".join(record.notes),
         tags=PhotoTags(record.orientation, record.has_plain_gnss, bool(record.constant_attitude)),

@@ -49,6 +49,8 @@ class Frame:
     own_sigmas: Floats = field(default_factory=_unknown(6))  # The part of these that other frames do not share
     offset_sigmas: Floats = field(default_factory=_unknown(3))  # Those of `LogOffsets`
     pose_source: str = ""
+    logged_source: str = ""  # The same before the photos replaced any value
+    position_replaced: bool = False
     usable: bool = True
     problem: str = ""  # Why it is not usable, or else what is unusual about it
     pose_problem: str = ""  # Why tags and logs give it no whole pose

@@ -85,6 +85,7 @@ def _replace_position(frame: Frame, verdict: LogVerdict, found: Orientation, ori
     frame = replace(
         frame.with_centre(first.centre, origin),
         q_wxyz=quaternion_from_rotation(logged.rotation),
+        position_replaced=True,
         above_takeoff_m=None,
         offset_sigmas=np.full(3, np.nan),
     )

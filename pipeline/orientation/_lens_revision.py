@@ -15,6 +15,7 @@ from pipeline.orientation.lens_checks import (
     KnownScale,
     check_lens_models,
     check_lenses,
+    find_guessed_focal_lengths,
     find_turned_photos,
     is_fisheye_by_name,
 )
@@ -53,9 +54,10 @@ class OrientedFlight:
 
 def reconstruct(work: Work, log: LoggedFlight, options: OrientationOptions) -> OrientedFlight:
     """Orients the usable frames. Photos that were turned or zoomed get cameras of their own."""
-    changes = _try_lenses(work, log, options)
+    changes, first_guess = _try_lenses(work, log, options)
     log = apply_lens_changes(log, changes)
-    oriented = orient_photos(work, log.to_flight(), options)
+    lenses = list(first_guess.to_flight().cameras.values())
+    oriented = orient_photos(work, log.to_flight(), options, lenses)
     check_baseline(log.frames, oriented.result)
     model = OrientedFlight(log, oriented, changes)
     model = _adopt(model, find_turned_photos(model.log, judge_log(model.found, options)))
@@ -76,13 +78,20 @@ def _adopt(model: OrientedFlight, changes: Sequence[LensChange]) -> OrientedFlig
     return OrientedFlight(log, oriented, [*model.lens_changes, *changes])
 
 
-def _try_lenses(work: Work, log: LoggedFlight, options: OrientationOptions) -> list[LensChange]:
-    """The lens models that a few photos show. The whole flight still decides on the focal lengths."""
+def _try_lenses(work: Work, log: LoggedFlight, options: OrientationOptions) -> tuple[list[LensChange], LoggedFlight]:
+    """The lens models that a few photos show, and the flight with the lenses to start from.
+
+    These have the focal lengths of those photos. The whole flight still decides on them.
+    """
     if not any(lens.is_guess or is_fisheye_by_name(lens.camera) for lens in log.lenses.values()):
-        return []
+        return [], log
     pilot = orient_pilot(work, log.to_flight(), options)
     if pilot is None:
-        return []
+        return [], log
     changes = check_lens_models(log, pilot, options)
+    if not changes:
+        return [], apply_lens_changes(log, find_guessed_focal_lengths(log, pilot))
     # Under one lens, a zoom imitates a distortion.
-    return [] if changes and find_zooms(work, log, pilot, options) else changes
+    if find_zooms(work, log, pilot, options):
+        return [], log
+    return changes, apply_lens_changes(log, changes)

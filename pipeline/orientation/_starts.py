@@ -1,13 +1,13 @@
 """The contest of starts: the free model, the model at the logged positions, and that model with other lenses.
 
 Each is adjusted to the same matches, and one score compares them. Rivals are made only while the best start is in
-doubt. With the centres known, only the rotations and the focal length are open, so the logged positions win a tie.
+doubt. The plain explanation wins a tie: the stated lens, and the logged positions.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -32,33 +32,50 @@ _AMBIGUOUS_SHARE = 0.25
 _MISLEADING_FOCAL = 0.05
 # A start that has beaten so many rivals stands.
 _MOST_DEFEATS = 2
+# A lead of less than one strong pair is a tie.
+_TIE = 1.0
 # Up to this share, photos or pairs that a start does not explain are single outliers, and no reason for a rival.
 _FEW_SHARE = 0.15
 
 
+@dataclass(frozen=True, slots=True)
+class _Start:
+    """An adjusted model, with its own relative orientations."""
+
+    model: Reconstruction
+    graph: ViewGraph
+    is_at_positions: bool = True  # Whether its links got their logged lengths
+    keeps_stated_lens: bool = True  # Also if no lens is stated
+
+    def beats(self, best: _Start) -> bool:
+        """A tie goes to the start with the stated lens, then to that at the logged positions, then to the earlier."""
+        options = self.graph.options
+        lead = _score(self.model, options) - _score(best.model, options)
+        is_plainer = (self.keeps_stated_lens, self.is_at_positions) > (best.keeps_stated_lens, best.is_at_positions)
+        return lead > (-_TIE if is_plainer else _TIE)
+
+
 def choose_start(graph: ViewGraph, log: Flight) -> Reconstruction:
     """The adjusted start with the best score. The graph gets the relative orientations of the winner."""
-    options = graph.options
     free = start_reconstruction(graph, log)
     if not _needs_rivals(graph, free):
         return free
-    best = free
+    best = _Start(free, graph, is_at_positions=False)
     n_defeated = 0
-    for rival, rival_graph in _propose_rivals(graph, free):
-        if _has_other_focal_length(rival_graph, rival) and _is_plain(graph, best):
+    for rival in _propose_rivals(graph, free):
+        if _has_other_focal_length(rival.graph, rival.model) and _is_plain(graph, best.model):
             # One lens does not settle if the camera has zoomed.
             break
-        # A lead of less than one strong pair is a tie.
-        if _score(best, options) < _score(rival, options) + 1.0:
+        if rival.beats(best):
             best = rival
-            graph.links = rival_graph.links
-            graph.photos = rival_graph.photos
+            graph.links = rival.graph.links
+            graph.photos = rival.graph.photos
         else:
             n_defeated += 1
         # A wrong lens misleads many photos, so another one would not mend a single wrong position.
-        if n_defeated == _MOST_DEFEATS or _is_plain(graph, best, _FEW_SHARE):
+        if n_defeated == _MOST_DEFEATS or _is_plain(graph, best.model, _FEW_SHARE):
             break
-    return best
+    return best.model
 
 
 def _score(model: Reconstruction, options: OrientationOptions) -> float:
@@ -78,24 +95,29 @@ def _needs_rivals(graph: ViewGraph, free: Reconstruction) -> bool:
     return not _is_plain(graph, free) or _has_other_focal_length(graph, free)
 
 
-def _propose_rivals(graph: ViewGraph, free: Reconstruction) -> Iterator[tuple[Reconstruction, ViewGraph]]:
-    """The models at the logged positions, each with its own relative orientations; the likeliest lens first."""
+def _propose_rivals(graph: ViewGraph, free: Reconstruction) -> Iterator[_Start]:
+    """The models at the logged positions; the likeliest lens first."""
     if rival := _fit_to_positions(graph, free.log, free.cameras):
         yield rival
+    is_unknown = bool(_list_unknown_lenses(free.log))
     for cameras in _list_other_lenses(graph, free.log):
         if not (rival := _fit_to_positions(graph, _free_focal_lengths(free.log), cameras)):
             continue
-        model, own_graph = rival
-        if not is_determined(np.median(list(model.focal_sigmas.values())), GUESSED_FOCAL_SIGMA):
+        if not is_determined(np.median(list(rival.model.focal_sigmas.values())), GUESSED_FOCAL_SIGMA):
             # The model would keep whichever focal length was tried.
             return
-        yield replace(model, log=free.log), own_graph
+        yield replace(rival, model=replace(rival.model, log=free.log), keeps_stated_lens=is_unknown)
+
+
+def _list_unknown_lenses(log: Flight) -> list[str]:
+    """The frames whose focal length is a guess, or doubtful."""
+    return [name for name in log.logged_poses if log.lens_sigmas[name].focal >= DOUBTFUL_FOCAL_SIGMA]
 
 
 def _list_other_lenses(graph: ViewGraph, log: Flight) -> Iterator[Sequence[Camera]]:
     """The lenses of all photos for each trial."""
     names = list(log.logged_poses)
-    unknown = [name for name in names if log.lens_sigmas[name].focal >= DOUBTFUL_FOCAL_SIGMA]
+    unknown = _list_unknown_lenses(log)
     if not unknown and not _is_ambiguous(graph):
         return
     for factor in _FOCAL_FACTORS if unknown else _CROP_FACTORS:
@@ -110,15 +132,13 @@ def _free_focal_lengths(log: Flight) -> Flight:
     return replace(log, lens_sigmas=sigmas)
 
 
-def _fit_to_positions(
-    graph: ViewGraph, log: Flight, cameras: Sequence[Camera]
-) -> tuple[Reconstruction, ViewGraph] | None:
-    """The adjusted model from the logged baselines, with its graph; None if the positions cannot hold it."""
+def _fit_to_positions(graph: ViewGraph, log: Flight, cameras: Sequence[Camera]) -> _Start | None:
+    """The adjusted model from the logged baselines; None if the positions cannot hold it."""
     own_graph = replace(graph, links=dict(graph.links))
     model = _adjust_at_positions(own_graph, log, cameras)
     if model.poses and _has_other_focal_length(own_graph, model):
         model = _adjust_at_positions(own_graph, log, model.cameras)
-    return (model, own_graph) if model.poses else None
+    return _Start(model, own_graph) if model.poses else None
 
 
 def _adjust_at_positions(graph: ViewGraph, log: Flight, cameras: Sequence[Camera]) -> Reconstruction:

@@ -39,13 +39,14 @@ def make_start(
     Args:
         graph: Has the links.
         log: Its lenses are the priors of the adjustment.
-        lenses: Those to start from, one for each photo; by default the priors.
+        lenses: Those to start from, one for each photo; by default those of the graph.
         use_positions: Whether the links get their logged lengths. The model is empty unless the positions hold it.
         rough: An earlier model that has found these lenses.
     """
     options = graph.options
     links = choose_links(graph.list_links(), log, options)
-    calibrated = replace(log, cameras=dict(zip(log.logged_poses, lenses, strict=True))) if lenses else log
+    lenses = lenses or [photo.camera for photo in graph.photos]
+    calibrated = replace(log, cameras=dict(zip(log.logged_poses, lenses, strict=True)))
     coarse = position_photos(calibrated, links, options, logged_lengths=use_positions, run=graph.context.map_each)
     coarse = replace(coarse, log=log)
     if use_positions and 2 * len(coarse.noise_m) <= len(coarse.poses):
@@ -76,9 +77,13 @@ def change_lenses(graph: ViewGraph, model: Reconstruction, revised: Flight) -> R
 
     A lens whose model alone has changed keeps its adjusted focal length.
     """
-    poses, is_misled = dict(model.poses), False
+    if all(_has_adopted(model, k, revised) for k in model.poses):
+        return replace(model, log=revised)
+    poses = dict(model.poses)
+    is_misled = False
     for k, pose in model.poses.items():
-        before, after = model.log.cameras[model.names[k]], revised.cameras[model.names[k]]
+        before = model.log.cameras[model.names[k]]
+        after = revised.cameras[model.names[k]]
         if before != after:
             factor = pose.camera.fx / after.fx if before.fx == after.fx else 1.0
             poses[k] = replace(pose, camera=replace(after, fx=factor * after.fx, fy=factor * after.fy))
@@ -87,6 +92,14 @@ def change_lenses(graph: ViewGraph, model: Reconstruction, revised: Flight) -> R
     if is_misled:
         return _start_calibrated(graph, model)
     return adjust_model(graph.context, model, screen_links(graph.list_links(), revised, graph.options), graph.options)
+
+
+def _has_adopted(model: Reconstruction, photo: int, revised: Flight) -> bool:
+    """Whether the given lens of a photo is as before, or has only taken its focal length from the model."""
+    before = model.log.cameras[model.names[photo]]
+    after = revised.cameras[model.names[photo]]
+    is_same_lens = after == replace(before, fx=after.fx, fy=after.fy)
+    return is_same_lens and after.fx in (before.fx, model.poses[photo].camera.fx)
 
 
 def position_photos(

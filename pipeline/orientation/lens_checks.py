@@ -152,6 +152,12 @@ def check_lens_models(log: LoggedFlight, found: Orientation, options: Orientatio
     return list(filter(None, changes))
 
 
+def find_guessed_focal_lengths(log: LoggedFlight, found: Orientation) -> list[LensChange]:
+    """Those that the matches alone determine."""
+    lenses = (lens for lens in _list_oriented_lenses(log, found) if lens.given.is_guess and lens.is_determined)
+    return [_replace_focal_length(lens, lens.adjusted.fx, _FOUND_SIGMA, SOURCE) for lens in lenses]
+
+
 def _check_model(lens: _OrientedLens, options: OrientationOptions) -> LensChange | None:
     """The other model, if the adjusted lens is nearer to that."""
     given = lens.given

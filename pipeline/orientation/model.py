@@ -10,6 +10,7 @@ import numpy as np
 from pipeline.engine.work import Work
 from pipeline.flight import FirstPose, Flight, select
 from pipeline.geometry.arrays import Floats
+from pipeline.geometry.cameras import Camera
 from pipeline.geometry.groups import label_loops
 from pipeline.orientation._starts import choose_start
 from pipeline.orientation.initial_model import (
@@ -79,13 +80,18 @@ class OrientedModel:
     model: Reconstruction | None = None  # None if the photos have confirmed the log at once
 
 
-def orient_photos(work: Work, log: Flight, options: OrientationOptions = ALL_RULES) -> OrientedModel:
+def orient_photos(
+    work: Work, log: Flight, options: OrientationOptions = ALL_RULES, lenses: Sequence[Camera] = ()
+) -> OrientedModel:
     """Orients a flight whose frames are in order of time; rotations and positions that were not logged are NaN.
 
+    `lenses`, one for each photo, are better guesses than those of the log.
     The steps have the numbers of `docs/orientation.md`.
     """
     # 1 and 2: features and view graph.
     graph = ViewGraph.of(work, log, options)
+    if lenses:
+        graph.update_photos(lenses, {})
     graph.link_in_sequence()
     graph.link_across_strips()
     if confirmed := _confirm_log(graph, log):

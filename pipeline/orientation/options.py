@@ -18,6 +18,8 @@ class OrientationOptions:
     pattern_stretches: bool = rule(True, off=False)
     # With this many matches among the strongest features, the others are not compared. That saves time.
     plenty_matches: float = rule(55, off=inf)
+    # With fewer matches among them, a pair is given up, unless its photos follow each other. That saves time.
+    hopeless_matches: int = rule(18, off=0)
     # A match must share this many of its six neighbours in both photos. Chance matches may fit a pose, but not this.
     shared_neighbours: int = rule(3, off=0)
     # A match is false if it is this many times as far as the plane of a flat scene: it is one module or row off.
@@ -40,6 +42,8 @@ class OrientationOptions:
     resection_points: float = rule(15, off=inf)
     # Photos that overlap under their poses are matched near the predicted places, unless a few pairs join them.
     predicted_pairs: bool = rule(True, off=False)
+    # If this many of them with the largest overlap give no link, only those between parts follow. That saves time.
+    probed_pairs: float = rule(10, off=inf)
     # Unless points or a position confirm it, a single weak pair joins a photo or a part only if it turns by less than
     # 45 deg, and its matches spread over this share of both images. Matches on one small object fit many poses.
     least_joint_cover: float = rule(0.025, off=-inf)

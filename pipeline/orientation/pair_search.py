@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from heapq import nlargest
 from itertools import islice
+from operator import itemgetter
 
 import numpy as np
 from scipy.sparse import csr_array, eye_array
@@ -36,16 +38,27 @@ def match_predicted(graph: ViewGraph, model: Reconstruction) -> list[Link]:
     if not graph.options.predicted_pairs or not model.poses:
         return []
     graph.update_photos(model.cameras, model.poses)
-    pairs: dict[tuple[int, int], GuidedPair] = {}
+    ranked = _rank_predicted_pairs(graph, model)
+    n_probes = int(min(graph.options.probed_pairs, len(ranked)))
+    links = graph.link_guided(ranked[:n_probes])
+    rest = ranked[n_probes:]
+    if not links:
+        # Within a part, pairs with less overlap will fail too.
+        rest = [pair for pair in rest if model.parts[pair.ref.index] != model.parts[pair.src.index]]
+    links += graph.link_guided(rest)
+    return select_agreeing(links, model.poses)
+
+
+def _rank_predicted_pairs(graph: ViewGraph, model: Reconstruction) -> list[GuidedPair]:
+    """The best new pairs of each photo, those with the largest overlap first."""
+    best: dict[tuple[int, int], tuple[float, GuidedPair]] = {}
     for photo, others in _list_loose_neighbours(model):
-        new = [other for other in others if graph.can_guide(photo, other)]
-        guides = (_guide(graph, model, photo, other) for other in new)
-        overlaps = [
-            (overlap, pair) for pair in guides if pair and (overlap := _measure_overlap(pair)) >= _LEAST_OVERLAP
-        ]
-        for _, pair in sorted(overlaps, key=lambda found: -found[0])[:_GUIDED]:
-            pairs[pair.ref.index, pair.src.index] = pair
-    return select_agreeing(graph.link_guided(list(pairs.values())), model.poses)
+        guides = (_guide(graph, model, photo, other) for other in others if graph.can_guide(photo, other))
+        overlaps = [(_measure_overlap(pair), pair) for pair in guides if pair]
+        for overlap, pair in nlargest(_GUIDED, overlaps, key=itemgetter(0)):
+            if overlap >= _LEAST_OVERLAP:
+                best[pair.ref.index, pair.src.index] = overlap, pair
+    return [pair for _, pair in sorted(best.values(), key=itemgetter(0), reverse=True)]
 
 
 def _list_loose_neighbours(model: Reconstruction) -> Iterator[tuple[int, list[int]]]:
@@ -99,12 +112,19 @@ def match_left_over(graph: ViewGraph, model: Reconstruction) -> Reconstruction:
         return model
     is_main = part == np.argmax(np.bincount(part))
     joints_before = _count_joints(graph, is_main)
-    part = bridge_parts(graph, part)
+    part = bridge_parts(graph, _join_unposed(graph, model))
     graph.link_again(islice(_list_transitive_pairs(graph, part), graph.count_large_pairs()))
     graph.link_again(_list_anchor_pairs(graph, model))
     # Only photos that can now join the largest part may lead to others.
     graph.is_exhausted = _count_joints(graph, is_main) == joints_before
     return model.with_links([graph.links.get(link.pair, link) for link in model.links])
+
+
+def _join_unposed(graph: ViewGraph, model: Reconstruction) -> Ints:
+    """(n,) the parts. Photos without a pose that match well count as one: larger features would not help a hover."""
+    strong = (link for link in graph.links.values() if link.n_matches >= graph.options.full_vote_matches)
+    ends = link_ends(link for link in strong if not model.poses.keys() & link.pair)
+    return label_components(model.parts[ends], len(model.parts))[model.parts]
 
 
 def bridge_parts(graph: ViewGraph, part: Ints) -> Ints:

@@ -49,8 +49,12 @@ _LARGE_PER_FLIGHT, _LARGE_SHARE = 10, 0.1
 _SIMILAR, _FEWEST_VOTES, _VOTERS = 2, 3, 1000
 # It is also tried with this many before and after it, if it is left over.
 _AROUND = 6
-# Positions fit the links if four in five give the scene's distance to within this factor.
+# Positions fit a link if they give the distance of its scene to within this factor.
 _SAME_DISTANCE = 1.5
+# They fit the links if this share agrees with the whole flight,
+_FITTING_FLIGHT = 0.8
+# or this share with the four links around them in time: a flight may have several heights.
+_FITTING_NEIGHBOURS = 0.9
 # A link with fewer matches is weak: it alone does not make two photos rigid.
 WEAK_MATCHES = 50
 # Two photos may overlap if this many matches move like their neighbours.
@@ -91,6 +95,10 @@ def _scene_distances(links: Iterable[Link], centres: Floats) -> Floats:
     wide = (link for link in links if link.spread > LEAST_SPREAD)
     distances_m = np.array([np.linalg.norm(centres[link.ref] - centres[link.src]) / link.spread for link in wide])
     return distances_m[np.isfinite(distances_m)]
+
+
+def _share_alike(distances_m: Floats, expected_m: Floats | np.floating) -> float:
+    return float(np.mean((distances_m > expected_m / _SAME_DISTANCE) & (distances_m < expected_m * _SAME_DISTANCE)))
 
 
 def find_firm_links(links: Sequence[Link], n_photos: int) -> Bools:
@@ -247,11 +255,13 @@ class ViewGraph:
 
     def _do_positions_fit(self, centres: Floats) -> bool:
         """Whether all photos have positions, and the links so far agree with them."""
-        distances_m = _scene_distances(self.links.values(), centres)
+        distances_m = _scene_distances(self.list_links(), centres)
         if np.isnan(centres).any() or not len(distances_m):
             return bool(np.isfinite(centres).all())
-        usual_m = np.median(distances_m)
-        return bool(np.mean((distances_m > usual_m / _SAME_DISTANCE) & (distances_m < usual_m * _SAME_DISTANCE)) >= 0.8)
+        windows_m = np.lib.stride_tricks.sliding_window_view(np.pad(distances_m, 2, "reflect"), 5)
+        fits_flight = _share_alike(distances_m, np.median(distances_m)) >= _FITTING_FLIGHT
+        fits_neighbours = _share_alike(distances_m, np.median(windows_m, axis=1)) >= _FITTING_NEIGHBOURS
+        return fits_flight or fits_neighbours
 
     def _link_similar(self) -> list[tuple[Ints, Floats]]:
         """Tries photos that look alike; returns them as `_neighbours` does, with a rank in place of the distance."""

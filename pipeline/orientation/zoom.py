@@ -110,11 +110,17 @@ def _fits_one_lens(found: Orientation, options: OrientationOptions) -> bool:
     links = [one.link for one in found.links]
     if found.loose or len(list(split_parts(links, len(flight.logged_poses)))) > 1:
         return False
-    offsets = [_measure_offset(flight, name) / pose.distance_m for name, pose in flight.first_poses.items()]
+    offsets = [_measure_axial_offset(flight, name) for name in flight.first_poses]
     pixel_px = max(pixel_size(pose.camera) for pose in flight.first_poses.values())
     # The two zooms share the shift, and half of each share is a margin.
     is_in_place = np.max(offsets) < 0.25 * np.log(options.zoom_factor)
     return bool(is_in_place and _measure_miss(found, flight.first_poses) < SIGMA_PX * pixel_px)
+
+
+def _measure_axial_offset(flight: Flight, name: str) -> float:
+    """How far a photo is from its logged position along its optical axis, over the distance of the scene."""
+    pose = flight.first_poses[name]
+    return float(abs((pose.centre - flight.logged_poses[name].centre) @ pose.rotation[:, 2]) / pose.distance_m)
 
 
 def _measure_offset(flight: Flight, name: str) -> float:

@@ -10,7 +10,6 @@ import numpy as np
 from pipeline.engine.facts import RunFacts
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geometry.arrays import Floats
-from pipeline.orientation.log_checks import SOURCE
 from pipeline.rasters.grid import round_up
 from pipeline.report.run_data import RunData
 
@@ -33,9 +32,9 @@ class CameraShifts:
         """None without such photos. A model that was placed as a whole keeps no logged position in its frames."""
         if run.recorded.ingest.placement:
             return None
-        sources = dict(zip(run.frames["frame_id"].to_pylist(), run.frames["pose_source"].to_pylist(), strict=True))
+        replaced = set(run.frames.filter(run.frames["position_replaced"])["frame_id"].to_pylist())
         refined = run.poses.filter(run.poses["refined"])["frame_id"].to_pylist()
-        frames = [name for name in refined if f"position from {SOURCE}" not in sources[name]]
+        frames = [name for name in refined if name not in replaced]
         if not frames:
             return None
         adjusted_m = np.array([run.flight.refined_poses[name].centre for name in frames])

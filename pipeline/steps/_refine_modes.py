@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -32,8 +31,6 @@ from pipeline.refinement.pair.refined_pair import FLIGHT, NONE, PAIR, RefinedFra
 from pipeline.refinement.pair.relative_pose import best_frame_poses
 from pipeline.refinement.tie_matches import TieMatches, build_tie_tracks, find_lost_ties
 from pipeline.steps._survey import Survey, SurveyedFlight, SurveyFit, adjust_to_survey, compare_with_survey
-
-_REPLACED = re.compile(r", \w+ from matches between photos")
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,8 +173,8 @@ MODES = {NONE: LoggedMode, PAIR: _PairMode, FLIGHT: _FlightMode}
 
 def _name_sources(frames: pa.Table) -> dict[str, str]:
     """By frame, the sources of its logged pose, without what the photos have replaced."""
-    rows = frames.select(["frame_id", "pose_source"]).to_pylist()
-    return {row["frame_id"]: _REPLACED.sub("", row["pose_source"]) for row in rows}
+    sources = frames["logged_source"].fill_null("")
+    return dict(zip(frames["frame_id"].to_pylist(), sources.to_pylist(), strict=True))
 
 
 def _find_scale_sigma(options: RefineOptions, ingested: IngestFacts) -> float:

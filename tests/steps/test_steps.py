@@ -1,6 +1,7 @@
 """The seven steps map and score a flight without a run folder."""
 
 from dataclasses import fields
+from unittest import mock
 
 import cv2
 import numpy as np
@@ -16,6 +17,7 @@ from pipeline.flight import Flight
 from pipeline.fusion.flight_fusion import FusionFolders
 from pipeline.fusion.tile_fusion import FusionLimits
 from pipeline.images.image_files import image_files
+from pipeline.orientation.view_graph import ViewGraph
 from pipeline.points.reprojection import run_transform
 from pipeline.steps.depth import DepthFolders, OrientedMatches, TransferOptions, transfer_depths
 from pipeline.steps.fuse import FuseInputs, fuse_points
@@ -51,6 +53,15 @@ def write_true_depths(flight, folder):
             depth_m = np.nan_to_num(stored["depth_m"], posinf=0.0)
         cv2.imwrite(files[truth.stem], np.uint16(np.where(depth_m < 200.0, 250.0 * depth_m, 0.0)))
     return DepthImages(files, 250.0, 100.0)
+
+
+@pytest.mark.costly
+def test_the_orientation_is_three_calls_below_its_step(exact_flight, tmp_path):
+    files = IngestInputs(str(exact_flight / "photos"), sorted(map(str, (exact_flight / "photos").iterdir()))[:3])
+    with mock.patch.object(ViewGraph, "of", side_effect=KeyError), pytest.raises(KeyError) as stop:
+        ingest_flight(files, IngestOptions(), IngestFolders(tmp_path / "images", tmp_path / "sweeps"), Work())
+    calls = [entry.name for entry in stop.traceback]
+    assert calls.index("orient_photos") - calls.index("ingest_flight") <= 3
 
 
 @pytest.mark.slow

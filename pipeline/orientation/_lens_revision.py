@@ -90,7 +90,8 @@ def _try_lenses(work: Work, log: LoggedFlight, options: OrientationOptions) -> t
         return [], log
     changes = check_lens_models(log, pilot, options)
     if not changes:
-        return [], apply_lens_changes(log, find_guessed_focal_lengths(log, pilot))
+        # Only the contest of starts would mend a wrong focal length, and that needs positions.
+        return [], log if pilot.loose else apply_lens_changes(log, find_guessed_focal_lengths(log, pilot))
     # Under one lens, a zoom imitates a distortion.
     if find_zooms(work, log, pilot, options):
         return [], log

@@ -18,7 +18,7 @@ class OrientationOptions:
     pattern_stretches: bool = rule(True, off=False)
     # With this many matches among the strongest features, the others are not compared. That saves time.
     plenty_matches: float = rule(55, off=inf)
-    # With fewer matches among them, a pair is given up, unless its photos follow each other. That saves time.
+    # With fewer matches among them, a pair with positions is given up, unless it is successive. That saves time.
     hopeless_matches: int = rule(18, off=0)
     # A match must share this many of its six neighbours in both photos. Chance matches may fit a pose, but not this.
     shared_neighbours: int = rule(3, off=0)

@@ -18,7 +18,7 @@ from pipeline.orientation.guided_matching import GuidedPair
 from pipeline.orientation.links import FEWEST_POINTS, LARGEST_TURN_RAD, Link
 from pipeline.orientation.model_checks import select_agreeing
 from pipeline.orientation.reconstruction import Reconstruction
-from pipeline.orientation.view_graph import WEAK_MATCHES, ViewGraph, link_ends
+from pipeline.orientation.view_graph import LEAST_SPREAD, WEAK_MATCHES, ViewGraph, link_ends
 
 # A photo is tried with up to `_GUIDED` of its `_NEAREST` neighbours, if they see `_LEAST_OVERLAP` of it.
 _GUIDED, _NEAREST, _LEAST_OVERLAP = 2, 16, 0.04
@@ -121,9 +121,9 @@ def match_left_over(graph: ViewGraph, model: Reconstruction) -> Reconstruction:
 
 
 def _join_unposed(graph: ViewGraph, model: Reconstruction) -> Ints:
-    """(n,) the parts. Photos without a pose that match well count as one: larger features would not help a hover."""
+    """(n,) the parts. The photos of a hover count as one: larger features would give them no baseline."""
     strong = (link for link in graph.links.values() if link.n_matches >= graph.options.full_vote_matches)
-    ends = link_ends(link for link in strong if not model.poses.keys() & link.pair)
+    ends = link_ends(link for link in strong if link.spread <= LEAST_SPREAD and not model.poses.keys() & link.pair)
     return label_components(model.parts[ends], len(model.parts))[model.parts]
 
 

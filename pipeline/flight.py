@@ -109,6 +109,7 @@ class Flight:
     prior_poses: Mapping[str, MeasuredPose] = field(default_factory=dict)
     # Only while the photos are oriented
     photo_tags: Mapping[str, PhotoTags] = field(default_factory=dict)
+    camera_ids: Mapping[str, str] = field(default_factory=dict)  # Equal cameras share a lens unless these differ
 
     @classmethod
     def from_tables(cls, tables: Mapping[str, pa.Table], images: Mapping[str, ImageFile] | None = None) -> Flight:
@@ -150,6 +151,7 @@ class Flight:
             sigmas,
             errors,
             turn_rad_s,
+            camera_ids=dict(zip(ids, usable.column("camera_id").to_pylist(), strict=True)),
         )
 
     def with_first_poses(self, frames: pa.Table, poses: pa.Table, cameras: pa.Table, points: pa.Table) -> Flight:
@@ -296,7 +298,8 @@ def measured_poses_from_table(table: pa.Table) -> dict[str, MeasuredPose]:
     times_ns = table.column("time").cast(pa.int64()).to_pylist()
     velocity = numpy_columns(table, _VELOCITY)
     offsets = numpy_columns(table, OFFSET_SIGMAS)
-    poses = map(build_measured_pose, rotation, centre, sigmas, own_sigmas, times_ns, velocity, offsets)
+    sorties = table.column("sortie").to_pylist() if "sortie" in table.column_names else [None] * len(table)
+    poses = map(build_measured_pose, rotation, centre, sigmas, own_sigmas, times_ns, velocity, offsets, sorties)
     return dict(zip(table.column("frame_id").to_pylist(), poses, strict=True))
 
 
@@ -308,6 +311,7 @@ def build_measured_pose(
     time_ns: int | None,
     velocity_m_s: Floats,
     offset_sigmas: Floats,
+    sortie: int | None,
 ) -> MeasuredPose:
     """From the values of a frame, NaN where unknown. The sigmas (6,) are those of position, m, and attitude, deg."""
     total = sigmas * _SIGMA_UNITS
@@ -323,6 +327,7 @@ def build_measured_pose(
         if np.isnan(offset_sigmas[0])
         else LogOffsets(np.nan_to_num(velocity_m_s), *offset_sigmas.tolist()),
         velocity_m_s=velocity_m_s if np.isfinite(velocity_m_s).all() else None,
+        sortie=sortie,
     )
 
 

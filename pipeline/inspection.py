@@ -21,11 +21,13 @@ from pipeline.engine.errors import EpiTransferError, InputError, MissingInformat
 from pipeline.engine.extras import missing_package_error
 from pipeline.engine.limits import MRK_BYTES
 from pipeline.engine.work import Work
+from pipeline.georeferencing._copies import mark_copies
 from pipeline.georeferencing._located_photos import admit_unplaced_frames, locate_photos
 from pipeline.georeferencing._logged_flight import Frame
+from pipeline.georeferencing._sorties import describe_sorties, find_sorties
 from pipeline.georeferencing.camera_clock import LOCAL_TIME_SOURCES
 from pipeline.georeferencing.exposure_marks import assign_marks
-from pipeline.georeferencing.ingest import mark_copies, read_exposure_marks
+from pipeline.georeferencing.ingest import read_exposure_marks
 from pipeline.georeferencing.log_sources import read_sources
 from pipeline.georeferencing.log_streams import LogStreams, clock_problem, select_streams
 from pipeline.georeferencing.offer_checks import tabulate_offers
@@ -310,6 +312,7 @@ def describe_photos(source: str, records: Sequence[PhotoRecord]) -> dict[str, An
     records = _accept_missing_poses(unify_cameras(complete_hemispheres(records)))
     usable = [record for record in records if not record.problem]
     heights = choose_heights(usable, AUTO, None)
+    sorties = describe_sorties(find_sorties(mark_copies(records)), source if Path(source).is_dir() else "")
     positions = [record.position for record in usable if record.position]
     attitudes = [record.attitude for record in usable if record.attitude]
     sigmas = [r.sigmas(heights.datum) for r in usable if r.position]
@@ -332,6 +335,7 @@ def describe_photos(source: str, records: Sequence[PhotoRecord]) -> dict[str, An
         **({"time_zone": _LOCAL_TIME} if any(one.time_source in LOCAL_TIME_SOURCES for one in usable) else {}),
         "clock": _counts(record.time_source or "no time" for record in usable),
         "cameras": [dict(zip(keys, (*camera, count), strict=True)) for camera, count in sorted(cameras.items())],
+        **({"sorties": [sortie.to_json() for sortie in sorties]} if sorties else {}),
         **({"bands": left_out} if left_out else {}),
         **({"height_warnings": "; ".join(heights.warnings)} if heights.warnings else {}),
         "position_tags": _counts(position.source for position in positions),
@@ -422,7 +426,7 @@ def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader
     files = _select_photos([file for source in sources for file in find_files(source, IMAGE_SUFFIXES)])
     streams = [select_streams(boot) for name in logs for boot in read_log(name).boots]
     records, _ = select_best_bands([read(file) for file in files])
-    records = mark_copies(unify_cameras(complete_hemispheres(records)))
+    records = [record for record in mark_copies(unify_cameras(complete_hemispheres(records))) if not record.is_copy]
     marks, _ = read_exposure_marks(files)
     assignment = assign_marks(records, marks)
     placed = georeference(records, streams, {}, marks=assignment.mark_by_photo)

@@ -1,5 +1,7 @@
 """One row per image, with its time and logged pose."""
 
+import pyarrow as pa
+
 from schemas._columns import Column, TableSchema, flag, float64, text, time_ns
 
 
@@ -102,5 +104,12 @@ FRAMES = TableSchema(
         ),
         text("logged_source", "As pose_source, before the photos replaced any value.", nullable=True),
         flag("position_replaced", "Whether the position comes from the photos.", nullable=True),
+        Column(
+            "sortie",
+            pa.int64(),
+            "The photos of one camera on one take-off have one number, from 1. Null in earlier runs.",
+            "1",
+            nullable=True,
+        ),
     ),
 )

@@ -86,10 +86,16 @@ def _save(flight: IngestedFlight, root: str, context: Context) -> None:
     with_notes = photos_with_notes(_final_tables(flight), flight.georeferenced)
     context.record_facts(flight.facts | IngestFacts(photos_with_notes=len(with_notes)))
     is_usable = flight.tables["frames"]["usable"].to_pylist()
-    context.record_item_counts(len(is_usable), is_usable.count(False))
+    # A copy has not failed.
+    n_copies = sum(record.is_copy for record in flight.logged.records)
+    context.record_item_counts(len(is_usable) - n_copies, is_usable.count(False) - n_copies)
 
 
 def _list_notes(flight: IngestedFlight, config: IngestConfig) -> Iterator[str]:
+    if sorties := flight.facts.sorties:
+        yield f"{len(sorties)} sorties, each of one camera on one take-off (see ingest.sorties):" + "".join(
+            f"\n  {sortie.describe()}" for sortie in sorties
+        )
     yield from flight.georeferenced.sound_clocks
     if config.use_positions:
         yield from describe_position_sources(flight.georeferenced)

@@ -236,7 +236,7 @@ SUITE = Suite(
         "yaw_drift": Evidence("no limit", {"a drifting compass": ["turn deg", "error m"]}),
         "barometer_scale": Evidence("the standard atmosphere", {"`chia`": ["shift m", "shift / sigma"]}),
         "least_climb_m": Evidence("not recorded", {"heights with a noise of 1 m": ["shift m"]}),
-        "takeoff_pause_s": Evidence("the time to change a battery", {"two drones": _ERROR}),
+        "sortie_errors": Evidence("damaged copies of three flights", {"two drones": _ERROR}),
         "height_holds_s": Evidence("the whole flights of `bench-truth`", {"`swindale` without control": ["error m"]}),
         "jump_degrees": Evidence("rendered photos", {"a receiver that jumps": _SCALE}),
         "chance_squares": Evidence("rendered photos", {"a receiver that is only noisy": _SCALE}),

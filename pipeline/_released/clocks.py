@@ -12,8 +12,10 @@ from pipeline.georeferencing._clock_tests import can_test_clock, measure_pair_er
 from pipeline.georeferencing.camera_clock import ClockMatch, PhotoTimes, expect_offset, find_clock_matches
 from pipeline.georeferencing.clock_choice import ClockCandidate, choose_clock
 from pipeline.georeferencing.log_streams import LogStreams
+from pipeline.georeferencing.photo_poses import GeoreferencedPhotos
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.timing.clock import match_successive_photos
+from pipeline.readers.photos.photo_records import PhotoRecord
 
 
 def match_clock(photos: PhotoTimes, streams: LogStreams, stated_s: float | None) -> ClockMatch | str:
@@ -40,3 +42,12 @@ def correct_clock_offset(
     """As `refine_clock_offset`; matches the photos first."""
     pairs = match_successive_photos(context, photos, options) if can_test_clock(streams, match) else []
     return refine_clock_offset(pairs, streams, match)
+
+
+def group_by_clock(self: GeoreferencedPhotos) -> dict[tuple[str, int], list[PhotoRecord]]:
+    """The images of each clock, by its name and the index of the log that they come from, or -1."""
+    groups = {}
+    for name, photos in self.list_clocks():
+        stamp = self.stamps.get(photos[0].location)
+        groups[name, stamp.log_index if stamp else -1] = photos
+    return groups

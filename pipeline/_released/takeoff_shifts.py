@@ -7,16 +7,27 @@ from collections.abc import Iterator, Mapping
 import numpy as np
 
 from pipeline.engine.facts import FlightShift
+from pipeline.geometry._motion import list_legs
+from pipeline.geometry._paths import guess_sorties
 from pipeline.geometry._significance import BLUNDER_SIGMAS
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import MeasuredPose
 from pipeline.geometry.rotations import skew
 from pipeline.refinement.flight._network import RTK_M
-from pipeline.refinement.flight.systematic_errors import number_takeoffs
 
 # Prior of the rotation, rad, and of the change of scale by which the map has given way to a shift.
 _YIELD_SIGMA = 0.02
+
+
+def number_takeoffs(centre_m: Floats, time_s: Floats, longest_pause_s: float) -> Ints:
+    """As `guess_sorties`."""
+    return guess_sorties(time_s, centre_m, longest_pause_s)
+
+
+def split_legs(time_s: Floats, centre_m: Floats) -> list[Ints]:
+    """Splits frames in the order of time at gaps, and where two drones flew at the same time."""
+    return sorted(list_legs(time_s, centre_m, guess_sorties(time_s, centre_m)), key=lambda rows: rows[0])
 
 
 def find_flight_shifts(

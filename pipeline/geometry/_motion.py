@@ -6,7 +6,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from pipeline.geometry._paths import guess_sorties
 from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import MeasuredPose
 
 # No survey drone flies faster.
@@ -22,12 +24,20 @@ _LEAST_STEP_M = 2.0
 _LARGEST_SIDEWAYS_M_S = 1.0
 
 
+def number_sorties(poses: Sequence[MeasuredPose], centre_m: Floats, time_s: Floats) -> Ints:
+    """(n,) from 0. Earlier runs have not stored them, so times and positions must show theirs."""
+    numbers = [pose.sortie for pose in poses]
+    if None in numbers:
+        return guess_sorties(time_s, centre_m)
+    return np.unique(np.array(numbers, np.int64), return_inverse=True)[1]
+
+
 def choose_velocities(poses: Sequence[MeasuredPose], centre_m: Floats, time_s: Floats) -> tuple[Floats, Floats]:
     """As `velocities`, but with the logged velocity of each pose that has one.
 
     Only the log knows that a drone stops for each photo, or brakes at the end of a strip.
     """
-    velocity, sigma = velocities(centre_m, time_s)
+    velocity, sigma = velocities(centre_m, time_s, number_sorties(poses, centre_m, time_s))
     rows = [row for row, pose in enumerate(poses) if pose.velocity_m_s is not None]
     logged = np.array([poses[row].velocity_m_s for row in rows])
     # Nothing but zeros may be a placeholder.
@@ -45,7 +55,7 @@ def _follow_path(logged: Floats, of_path: Floats) -> bool:
     return bool(np.median(np.linalg.norm(sideways, axis=1)) < _LARGEST_SIDEWAYS_M_S)
 
 
-def velocities(centre_m: Floats, time_s: Floats) -> tuple[Floats, Floats]:
+def velocities(centre_m: Floats, time_s: Floats, sortie: Ints | None = None) -> tuple[Floats, Floats]:
     """Velocities (n, 3) m/s from lines through a few neighbouring positions, and the sigmas of their residuals.
 
     Two positions are not enough: the drone shakes between exposures by more than they show. No line passes a turn.
@@ -53,10 +63,7 @@ def velocities(centre_m: Floats, time_s: Floats) -> tuple[Floats, Floats]:
     """
     velocity = np.zeros_like(centre_m)
     sigma = np.full_like(centre_m, np.nan)
-    known = np.flatnonzero(np.isfinite(time_s))
-    order = known[np.argsort(time_s[known], kind="stable")]
-    for leg in split_legs(time_s[order], centre_m[order]):
-        frames = order[leg]
+    for frames in list_legs(time_s, centre_m, guess_sorties(time_s, centre_m) if sortie is None else sortie):
         corners = _find_corners(centre_m[frames])
         for place, frame in enumerate(frames):
             straight = frames[_find_straight_neighbours(place, corners)]
@@ -96,17 +103,19 @@ def _find_straight_neighbours(place: int, corners: Ints) -> slice:
     return slice(place - min(before, _NEIGHBOURS), place + min(after, _NEIGHBOURS) + 1)
 
 
-def split_legs(time_s: Floats, centre_m: Floats) -> list[Ints]:
-    """Splits frames in the order of time at gaps, and where two drones flew at the same time."""
-    legs: list[list[int]] = []
-    for i in range(len(time_s)):
-        last = np.array([leg[-1] for leg in legs], np.int64)
-        # Times rounded to seconds may be equal for several frames.
-        within_s = time_s[i] - time_s[last]
-        away_m = np.linalg.norm(centre_m[i] - centre_m[last], axis=1)
-        near = np.flatnonzero((within_s <= _LONGEST_GAP_S) & (away_m <= _FASTEST_M_S * (within_s + 1.0)))
-        if len(near):
-            legs[near[np.argmin(away_m[near])]].append(i)
-        else:
-            legs.append([i])
-    return [np.array(leg) for leg in legs]
+def _split_at_gaps(rows: Ints, time_s: Floats, centre_m: Floats) -> list[Ints]:
+    """The stretches of a sortie, in order of time, without a gap or a wrong position between their frames."""
+    rows = rows[np.argsort(time_s[rows], kind="stable")]
+    # Times rounded to seconds may be equal for several frames.
+    step_s = np.diff(time_s[rows])
+    step_m = np.linalg.norm(np.diff(centre_m[rows], axis=0), axis=1)
+    is_near = (step_s <= _LONGEST_GAP_S) & (step_m <= _FASTEST_M_S * (step_s + 1.0))
+    return np.split(rows, np.flatnonzero(~is_near) + 1)
+
+
+def list_legs(time_s: Floats, centre_m: Floats, sortie: Ints) -> list[Ints]:
+    """The rows of each stretch of a path along which velocities can be estimated."""
+    known = np.flatnonzero(np.isfinite(time_s))
+    return [
+        leg for rows in rows_by_group(sortie[known]).values() for leg in _split_at_gaps(known[rows], time_s, centre_m)
+    ]

@@ -71,6 +71,7 @@ class MeasuredPose(CameraPose):
     body_axes: Floats | None = None
     turn_rad_s: Floats | None = None
     velocity_m_s: Floats | None = None  # (3,) ENU, if the log or the tags have it
+    sortie: int | None = None  # The poses of one camera on one take-off have one number; None in earlier runs
 
     @property
     def receiver_sigma_m(self) -> Floats:

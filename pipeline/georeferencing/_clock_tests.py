@@ -10,13 +10,13 @@ import numpy as np
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.epipolar import epipolar_arc_distance
 from pipeline.georeferencing._track_offset import choose_offset
-from pipeline.georeferencing.camera_clock import ClockMatch
+from pipeline.georeferencing.camera_clock import ROUGH_OFFSET_S, ClockMatch
 from pipeline.georeferencing.camera_pose import camera_poses
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.readers.flight_log import NS_PER_S
 
 _FEWEST_PAIRS = 5
-_REACH_S, _STEP_S = 3.0, 0.05
+_STEP_S = 0.05
 # Larger errors of a pair say nothing about the clock.
 _LARGEST_ERROR_RAD = np.radians(5.0)
 _CLOCK_FLOOR_RAD = np.radians(0.1)
@@ -36,7 +36,8 @@ def refine_clock_offset(pairs: Sequence[PairRays], streams: LogStreams, match: C
     """Corrects an unconfirmed clock offset so that the logged poses fit the matches, if the result is clear."""
     if len(pairs) < _FEWEST_PAIRS:
         return match
-    offsets = np.arange(-round(_REACH_S / _STEP_S), round(_REACH_S / _STEP_S) + 1, dtype=np.float64) * _STEP_S
+    n_steps = round(ROUGH_OFFSET_S / _STEP_S)
+    offsets = np.arange(-n_steps, n_steps + 1, dtype=np.float64) * _STEP_S
     errors = np.array([measure_pair_errors(pairs, streams, match, offset) for offset in offsets.tolist()])
     # Unknown poses count as wrong ones.
     errors = np.nan_to_num(errors, nan=_LARGEST_ERROR_RAD)

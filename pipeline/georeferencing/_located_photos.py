@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -89,11 +89,13 @@ def locate_photos(
     places[:, 2] = np.array(heights.values_m, np.float64)
     quaternions, angles_deg = _attitudes(records, origin)
 
+    camera_ids = _name_cameras(records)
     frames = []
     lenses: dict[str, CameraCalibration] = {}
     for k, record in enumerate(records):
         frame = replace(
             _describe_photo(record, root, clock_offset_s),
+            camera_id=camera_ids[k],
             centre_m=centres_m[k],
             q_wxyz=quaternions[k],
             geodetic=places[k],
@@ -146,7 +148,7 @@ def _describe_photo(record: PhotoRecord, root: str, clock_offset_s: float) -> Fr
     logged_source = ", ".join(dict.fromkeys(sources))
     return Frame(
         frame_id=record.frame_id,
-        camera_id=_name_camera(record),
+        sortie=record.sortie,
         image=relative_to(record.location, root),
         image_sha256=record.sha256,
         other_lenses={relative_to(other.location, root): other.sha256 for other in record.other_lenses},
@@ -168,8 +170,21 @@ def _fill_up(values: Sequence[float]) -> Floats:
     return np.array([*values, *[np.nan] * (3 - len(values))], np.float64)
 
 
-def _name_camera(record: PhotoRecord) -> str:
-    """There is one camera for each make, model, size and intrinsics."""
+def _name_cameras(records: Sequence[PhotoRecord]) -> list[str]:
+    """The camera_id of each photo. Equal cameras have lenses of their own; the second and later get a number."""
+    names = [_name_lens(record) for record in records]
+    bodies: dict[str, dict[int, None]] = defaultdict(dict)
+    for row in sorted(range(len(records)), key=lambda row: records[row].sortie or 0):
+        if records[row].sortie:
+            bodies[names[row]][records[row].body] = None
+    ranks = [
+        [*bodies[name]].index(record.body) if record.sortie else 0 for name, record in zip(names, records, strict=True)
+    ]
+    return [f"{name}-{rank + 1}" if name and rank else name for name, rank in zip(names, ranks, strict=True)]
+
+
+def _name_lens(record: PhotoRecord) -> str:
+    """By make, model, size and intrinsics."""
     if record.camera is None:
         return ""
     camera = record.camera.camera

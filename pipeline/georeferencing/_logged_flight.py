@@ -30,6 +30,7 @@ class Frame:
 
     frame_id: str
     camera_id: str = ""  # Empty if the photo has no lens
+    sortie: int | None = None  # Its number; None if the photo cannot be read
     image: str = ""  # Its path from the folder of the photos
     image_sha256: str = ""
     other_lenses: Mapping[str, str] = field(default_factory=dict)  # The checksums of their images, by path
@@ -112,12 +113,12 @@ class LoggedFlight:
     position_source: PositionSource = PositionSource.TIMED_LOG
 
     def list_usable(self) -> list[Frame]:
-        """In order of time."""
+        """Sortie by sortie, each in order of time."""
         usable = (frame for frame in self.frames if frame.usable)
-        return sorted(usable, key=lambda frame: rank_by_capture(frame.frame_id, frame.time_ns))
+        return sorted(usable, key=lambda frame: (frame.sortie or 0, rank_by_capture(frame.frame_id, frame.time_ns)))
 
     def to_flight(self) -> Flight:
-        """The usable frames in order of time, for the orientation."""
+        """The usable frames in that order, for the orientation."""
         frames = self.list_usable()
         turn_rad_s = _list_turn_rates(frames)
         cameras = {}
@@ -132,6 +133,7 @@ class LoggedFlight:
             images=self.images,
             lens_sigmas={frame.frame_id: self.lenses[frame.camera_id].sigmas for frame in frames},
             turn_rad_s=turn_rad_s,
+            camera_ids={frame.frame_id: frame.camera_id for frame in frames},
             photo_tags={frame.frame_id: frame.tags for frame in frames},
         )
 
@@ -151,6 +153,7 @@ class LoggedFlight:
                 frame.time_ns,
                 frame.velocity_m_s,
                 frame.offset_sigmas,
+                frame.sortie,
             )
         return poses
 

@@ -1,7 +1,7 @@
 """Matches the clock of a camera to that of a log: by exposure events, by positions, or with a given offset.
 
 The order of the exposures alone is not used, because one lost photo would shift all that follow. A given offset that
-differs from the events by more than 1.5 s stops the run.
+the events contradict stops the run.
 """
 
 from __future__ import annotations
@@ -53,8 +53,10 @@ _SLOWEST_TRACK_S, _LEAST_ROW_SHARE = 1.25, 0.9
 _LONGEST_DELAY_NS = 1_000_000_000
 # One sigma of photo clocks that show UTC, of offsets from users, and of images in a log.
 _TRUSTED_SIGMA_S, _STATED_SIGMA_S, STAMP_SIGMA_S = 2.0, 0.4, 0.001
-# Largest difference between an offset from the user and the log's; users often give whole seconds.
+# Largest difference between an offset from the user and the log's.
 _STATED_SLACK_S = 1.5
+ROUGH_OFFSET_S = 12.0
+"""The same for an offset in whole seconds; the matches between the photos are searched this far."""
 # Position tags are late by seconds. A larger distance means another flight.
 _OTHER_FLIGHT_M = 500.0
 # How much the delay between exposure and written time varies from photo to photo.
@@ -141,10 +143,22 @@ def image_times(records: Sequence[PhotoRecord], streams: LogStreams, log_ns: Seq
     return PhotoTimes(tuple(records[k] for k in order), time_ns, _FINEST_TICK_S, is_utc, from_log=True)
 
 
+def is_time_zone(photos: PhotoTimes, stated_s: float | None) -> bool:
+    """Whether the user's offset is only the zone of a camera's clock, and says nothing of its seconds."""
+    return stated_s is not None and stated_s != 0.0 and stated_s % ZONE_STEP_S == 0.0 and not photos.from_log
+
+
+def is_rough(photos: PhotoTimes, stated_s: float) -> bool:
+    """Whether evidence may correct the user's offset of a camera's clock. One with decimals was measured."""
+    return float(stated_s).is_integer() and not photos.from_log
+
+
 def expect_offset(
     photos: PhotoTimes, stated_s: float | None, known_s: float | None = None
 ) -> tuple[float, float] | None:
     """The likely offset to UTC and its sigma, s: by the user, by another log of these photos, or by their time zone."""
+    if stated_s is not None and is_time_zone(photos, stated_s):
+        return (stated_s, _TRUSTED_SIGMA_S) if known_s is None else (known_s, _STATED_SIGMA_S)
     for offset_s in (stated_s, known_s):
         if offset_s is not None:
             return offset_s, _STATED_SIGMA_S
@@ -161,12 +175,13 @@ def find_clock_matches(
     exact = _match_by_marks(photos, streams) if photos.from_marks and is_gnss_solution(streams) else None
     if exact := exact or _match_by_samples(photos, streams, stated_s):
         return _check_clock_matches(photos, streams, [exact], None)
+    has_seconds = stated_s is not None and not is_time_zone(photos, stated_s)
     prior = expect_offset(photos, stated_s, known_s)
     prior = (prior[0], float(np.hypot(prior[1], streams.clock.sigma_s))) if prior and streams.clock else None
-    found, reasons = _match_by_streams(photos, streams, prior, is_stated=(stated_s, known_s) != (None, None))
+    found, reasons = _match_by_streams(photos, streams, prior, is_stated=has_seconds or known_s is not None)
     if any(not match.is_ambiguous for match in found):
         return _check_clock_matches(photos, streams, found, stated_s)
-    vague = _match_by_positions(photos, streams) if stated_s is None else ""
+    vague = "" if has_seconds else _match_by_positions(photos, streams)
     if isinstance(vague, ClockMatch):
         # The positions decide between events at equal intervals.
         prior = vague.offset_s, vague.offset_sigma_s
@@ -238,6 +253,8 @@ def _check_clock_matches(
 def _find_contradiction(photos: PhotoTimes, streams: LogStreams, match: ClockMatch, stated_s: float | None) -> str:
     """How a match contradicts the user's offset or the photos' own positions; or empty."""
     slack_s = _STATED_SLACK_S + photos.tick_s
+    if stated_s is not None and is_rough(photos, stated_s):
+        slack_s = ZONE_STEP_S / 2.0 if is_time_zone(photos, stated_s) else ROUGH_OFFSET_S
     if stated_s is not None and streams.clock is not None and abs(match.offset_s - stated_s) > slack_s:
         return (
             f"ingest.clock_offset_s is {stated_s:+g} s, but the {match.method} give {match.offset_s:+.2f} s: remove it "
@@ -386,8 +403,8 @@ def _match_by_events(
     between_s, tick_s = (base_event - base_photo) / 1e9, photos.tick_s
     prior = None if prior is None else (prior[0] - between_s, prior[1])
     # A flag that is reported now and then is as a clock with a coarse tick.
-    is_rough = events.sigma_s > _ROUGH_EVENT_S
-    both_s = float(np.hypot(tick_s, is_rough * np.sqrt(12.0) * events.sigma_s))
+    are_rough = events.sigma_s > _ROUGH_EVENT_S
+    both_s = float(np.hypot(tick_s, are_rough * np.sqrt(12.0) * events.sigma_s))
     best = align_photos_to_events(photo_s - (both_s - tick_s) / 2.0, event_s, both_s, prior)
     if best is None:
         return f"no offset matches three photos to events of {events.stream}"
@@ -400,7 +417,7 @@ def _match_by_events(
 
     inside = np.count_nonzero((predict_s(best) > event_s[0] - 1.0) & (predict_s(best) < event_s[-1] + 1.0))
     # A few events fit many offsets by chance, and rough ones even more.
-    expected = inside if len(fits) == 1 and not is_rough else min(count, len(event_s))
+    expected = inside if len(fits) == 1 and not are_rough else min(count, len(event_s))
     if best.matched < max(FEWEST_MATCHES, _LEAST_SHARE * expected):
         return f"at best {best.matched} of {count} photos match an event of {events.stream}"
     far = streams.clock is not None and abs(best.offset_s + between_s) > ANY_ZONE_S
@@ -440,7 +457,7 @@ def _match_by_events(
             is_ambiguous=len(fits) > 1,
             lag_sigma_s=np.where(np.where(has, logged.feedback[fit.event], feedback), 0.0, SHUTTER_LAG_SIGMA_S),
         )
-        return _average_times(found, predicted_ns, tick_s, events.sigma_s) if is_rough else found
+        return _average_times(found, predicted_ns, tick_s, events.sigma_s) if are_rough else found
 
     return [describe(fit) for fit in fits if fit.matched]
 
@@ -458,6 +475,12 @@ def _average_times(match: ClockMatch, predicted_ns: Nanoseconds, tick_s: float, 
 
 
 _NUMBER = re.compile(r"(\d{3,})(?=\D*$)")
+
+
+def read_counter(photo: PhotoRecord) -> int | None:
+    """The running number in its name, if there is one."""
+    found = _NUMBER.search(photo.frame_id)
+    return int(found[1]) if found else None
 
 
 def find_unmatched_exposures(photos: PhotoTimes, match: ClockMatch) -> tuple[list[str], list[str]]:
@@ -544,7 +567,9 @@ def _match_by_stated_offset(
     hint = no_overlap_hint(photos.time_ns, first_ns, last_ns, photos.what)
     method = "offset from the user" if stated_s is not None else "offset from another log"
     doubt = _doubt_unchecked_offset(photos, streams, stated_s, known_s)
-    stated_s = known_s if stated_s is None else stated_s
+    is_zone = is_time_zone(photos, stated_s) and known_s is None
+    if known_s is not None and (stated_s is None or is_time_zone(photos, stated_s)):
+        stated_s = known_s
     if stated_s is None and not photos.is_utc:
         return "their own log has no UTC" if photos.from_log else f"the photos have no time zone; {hint}"
     header = photos.from_log and stated_s is None
@@ -554,7 +579,9 @@ def _match_by_stated_offset(
         return hint
     if header:
         own_s = STAMP_SIGMA_S
-    elif stated_s is not None or all(record.time_source in _BY_SATELLITE for record in photos.records):
+    elif (stated_s is not None and not is_zone) or all(
+        record.time_source in _BY_SATELLITE for record in photos.records
+    ):
         own_s = _STATED_SIGMA_S
     else:
         # A time zone does not make a clock right: it is set by hand or by phone.
@@ -608,11 +635,26 @@ def _clock_match_from_offset(
     )
 
 
+def _count_by_zone(time_ns: Nanoseconds, first_ns: int, last_ns: int) -> tuple[Ints, Ints]:
+    """The offsets of all time zones, s, and how many of the times each puts between two of UTC."""
+    zones_s = np.arange(-14 * 4, 14 * 4 + 1) * ZONE_STEP_S
+    at_ns = time_ns + zones_s[:, None] * 1_000_000_000
+    return zones_s, np.count_nonzero((at_ns >= first_ns) & (at_ns <= last_ns), axis=1)
+
+
+def guess_time_zones(photos: PhotoTimes, streams: LogStreams) -> list[ClockMatch]:
+    """For local times, a match in each zone that puts many photos into the log. Only their content can confirm one."""
+    if streams.track is None or streams.clock is None or photos.is_utc or photos.from_log:
+        return []
+    zones_s, inside = _count_by_zone(photos.time_ns, *streams.utc_from_log(streams.track.time_ns[[0, -1]]).tolist())
+    likely_s = zones_s[inside > _LEAST_SHARE * inside.max()].tolist()
+    found = (_match_by_stated_offset(photos, streams, float(zone_s), None) for zone_s in likely_s)
+    return [replace(match, method="a time zone") for match in found if isinstance(match, ClockMatch)]
+
+
 def no_overlap_hint(time_ns: Nanoseconds, first_ns: int, last_ns: int, what: str) -> str:
     """Suggests the offset, in quarters of an hour, that puts most photos or images (`what`) inside the log."""
-    quarters_s = np.arange(-14 * 4, 14 * 4 + 1) * ZONE_STEP_S
-    at_ns = time_ns + quarters_s[:, None] * 1_000_000_000
-    inside = np.count_nonzero((at_ns >= first_ns) & (at_ns <= last_ns), axis=1)
+    quarters_s, inside = _count_by_zone(time_ns, first_ns, last_ns)
     best = int(np.argmax(inside))
     if not inside[best]:
         days = abs(int(np.median(time_ns)) - (first_ns + last_ns) // 2) / 86_400e9

@@ -121,7 +121,9 @@ def choose_clock(
 def _describe_rivals(one: ClockCandidate, other: ClockCandidate) -> str:
     """Names two candidates that fit equally well, and says how to choose."""
     found = f"the photos fit two {'offsets' if one.streams is other.streams else 'logs'}: {one} or {other}"
-    return "; ".join(filter(None, [found, _suggest_choice(one, other)]))
+    is_far = one.streams.clock is not None and abs(one.match.offset_s) > ANY_ZONE_S
+    doubt = "the camera's clock is then days off: is this the log of this flight?" if is_far else ""
+    return "; ".join(filter(None, [found, _suggest_choice(one, other) or doubt]))
 
 
 def _describe_runner_up(used: ClockCandidate, other: ClockCandidate) -> str:
@@ -143,10 +145,15 @@ def _suggest_choice(one: ClockCandidate, other: ClockCandidate) -> str:
     return ", or ".join(fixes)
 
 
+def name_owner(clock: str, photos: PhotoTimes) -> str:
+    """What has the clock of these photos."""
+    return clock if photos.from_log or photos.from_marks else clock.replace("photos", "camera", 1)
+
+
 def describe_clock(clock: str, photos: PhotoTimes, used: ClockCandidate, doubts: Sequence[str] = ()) -> str:
     """One sentence on the clock of a camera; empty if it is right, and there is no doubt about that."""
-    match, first = used.match, photos.records[0]
-    owner = clock if photos.from_log or photos.from_marks else " ".join(f"camera {first.make} {first.model}".split())
+    match = used.match
+    owner = name_owner(clock, photos)
     if used.streams.clock is None or (photos.from_log and not photos.is_utc):
         # The offset to the start of a log or a video is no error of a clock.
         state = f"matched to {used.log_name}"

@@ -201,12 +201,13 @@ def _polish(problem: _Problem, fit: _Alignment) -> _Alignment:
     def cost(by_s: Floats) -> float:
         return -_scored(problem, changed(by_s)).score
 
-    start = problem.tick_s / 10.0 * np.array([[0.0, 0.0], [1.0, 0.0], [0.0, 1.0]])
+    n_unknowns = 2 if flown_s > _DRIFT_SPAN_S else 1
+    start = problem.tick_s / 10.0 * np.eye(n_unknowns + 1, n_unknowns, -1)
     from scipy.optimize import minimize  # noqa: PLC0415 - slow to import, and tagged photos do not need it
 
     best = minimize(
         cost,
-        np.zeros(2),
+        start[0],
         method="Nelder-Mead",
         options={"initial_simplex": start, "xatol": problem.tick_s / 100.0, "fatol": 0.1},
     )
@@ -256,8 +257,13 @@ class _CandidateEvents:
 
     first: Ints  # (n,) index of the first event; never decreasing
     end: Ints  # (n,) index after the last event; never decreasing
-    odds: tuple[Floats, ...]  # per photo, (end - first,) odds of each event
+    all_odds: Floats  # of each event, photo by photo
     event_count: int
+
+    @property
+    def odds(self) -> list[Floats]:
+        """Per photo, (end - first,)."""
+        return np.split(self.all_odds, np.cumsum(self.end - self.first)[:-1]) if len(self.first) else []
 
 
 def _find_candidate_events(problem: _Problem, candidate: _Alignment) -> _CandidateEvents:
@@ -272,7 +278,7 @@ def _find_candidate_events(problem: _Problem, candidate: _Alignment) -> _Candida
     density = (1.0 - _STRAY_SHARE) * _residual_density(residual_s, tick_s, sigma_s)
     density += _STRAY_SHARE * _residual_density(residual_s, tick_s, float(np.hypot(sigma_s, _STRAY_S)))
     odds = LOGGED_ODDS * problem.kept_odds * problem.unit_s * density
-    return _CandidateEvents(low, high, tuple(np.split(odds, np.cumsum(sizes)[:-1])), len(problem.event_s))
+    return _CandidateEvents(low, high, odds, len(problem.event_s))
 
 
 def _residual_density(residual_s: Floats, tick_s: float, sigma_s: float) -> Floats:
@@ -304,8 +310,9 @@ def _events(problem: _Problem, fit: _Alignment) -> Ints:
 def _crowded(near: _CandidateEvents) -> tuple[Ints, _CandidateEvents]:
     """The photos that share an event with a neighbour; the others are independent."""
     shares = near.end[:-1] > near.first[1:]
-    rows = np.flatnonzero(np.append(shares, False) | np.append(False, shares))
-    odds = tuple(near.odds[k] for k in rows.tolist())
+    is_crowded = np.append(shares, False) | np.append(False, shares)
+    rows = np.flatnonzero(is_crowded)
+    odds = near.all_odds[np.repeat(is_crowded, near.end - near.first)]
     return rows, _CandidateEvents(near.first[rows], near.end[rows], odds, near.event_count)
 
 
@@ -313,7 +320,7 @@ def _log_odds(near: _CandidateEvents) -> float:
     """Log-odds of the offset against photos and events that are unrelated."""
     rows, crowded = _crowded(near)
     sizes = near.end - near.first
-    own = np.bincount(np.repeat(np.arange(len(sizes)), sizes), np.concatenate(near.odds), len(sizes))
+    own = np.bincount(np.repeat(np.arange(len(sizes)), sizes), near.all_odds, len(sizes))
     own[rows] = 0.0
     return float(np.sum(np.log1p(own))) + (_forward_sums(crowded)[1] if len(rows) else 0.0)
 
@@ -324,7 +331,7 @@ def _assignment_probabilities(near: _CandidateEvents) -> list[Floats]:
     rows, crowded = _crowded(near)
     before, total = _forward_sums(crowded)
     count = near.event_count
-    odds_back = tuple(odds[::-1] for odds in crowded.odds[::-1])
+    odds_back = crowded.all_odds[::-1]
     after, _ = _forward_sums(_CandidateEvents(count - crowded.end[::-1], count - crowded.first[::-1], odds_back, count))
     for row, odds, (head, head_log), (tail, tail_log) in zip(rows, crowded.odds, before, after[::-1], strict=True):
         out[row] = head * tail[::-1] * odds * np.exp(head_log + tail_log - total)

@@ -7,25 +7,20 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-import cv2
-import numpy as np
-
 from pipeline.engine import limits
 from pipeline.engine.work import Work
+from pipeline.georeferencing._copies import mark_copies
 from pipeline.georeferencing.exposure_marks import MarkFile
 from pipeline.georeferencing.photo_sets import complete_hemispheres, select_best_bands
 from pipeline.images.cache import store_copies
 from pipeline.readers.files import MARK_SUFFIXES, find_sibling_files, find_sidecars, printable_location, read_source
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration
-from pipeline.readers.photos.image_decoding import decode_image
 from pipeline.readers.photos.makers import Band
 from pipeline.readers.photos.mrk import read_marks
 from pipeline.readers.photos.photo_records import PhotoRecord, read_photo, unify_cameras
 from pipeline.readers.remote_copies import copy_remote_files
 
 _SHARD = 2
-# Correlation of the same picture, saved twice; half a metre further it is lower.
-_ALIKE = 0.99
 
 
 def read_exposure_marks(photos: Sequence[str]) -> tuple[list[MarkFile], list[str]]:
@@ -65,35 +60,6 @@ def select_photos(records: Sequence[PhotoRecord], lens: Band | None = None) -> t
     """One photo of each exposure, from the best lens or from this one; and a remark on the others."""
     kept, left_out = select_best_bands(records, lens)
     return mark_copies(unify_cameras(complete_hemispheres(kept))), left_out
-
-
-def mark_copies(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
-    """Marks photos that are there twice: a copy would count as a second measurement. It may be saved anew."""
-    out, by_file, by_tags = [], dict[str, PhotoRecord](), dict[object, PhotoRecord]()
-    for record in records:
-        if not record.sha256 or record.image_problem:
-            out.append(record)
-            continue
-        tags = (record.time, record.position, record.absolute_m, record.relative_m, record.attitude, record.model)
-        first, alike = by_file.get(record.sha256), None if None in tags[:2] else by_tags.setdefault(tags, record)
-        if first is None and alike is not None and alike is not record and _show_the_same(alike, record):
-            first = alike
-        by_file.setdefault(record.sha256, record)
-        copied = f"a copy of {first.location}, which is used instead" if first is not None else ""
-        out.append(replace(record, image_problem=copied))
-    return out
-
-
-def _show_the_same(one: PhotoRecord, other: PhotoRecord) -> bool:
-    small = []
-    for record in (one, other):
-        pixels = decode_image(read_source(record.location), colour=False)
-        small.append(cv2.resize(pixels, (64, 64), interpolation=cv2.INTER_AREA).astype(np.float64))
-    # Nothing is known of pictures without any contrast.
-    return bool(
-        min(np.std(picture) for picture in small) > 1.0
-        and np.corrcoef(small[0].ravel(), small[1].ravel())[0, 1] > _ALIKE
-    )
 
 
 def _read_photo_shard(calibration: CameraCalibration | None, cache: Path, photos: Sequence[str]) -> list[PhotoRecord]:

@@ -17,6 +17,7 @@ from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geodesy.vertical_datums import UNKNOWN
 from pipeline.georeferencing._blended_days import describe_blended_days
 from pipeline.georeferencing._located_photos import LocatedPhotos
+from pipeline.georeferencing._sorties import describe_sorties
 from pipeline.georeferencing.ingest_tables import IngestTables
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos
@@ -33,7 +34,8 @@ def collect_facts(found: LocatedPhotos | IngestTables, placed: GeoreferencedPhot
     """The facts that are known before the photos are oriented."""
     source = found.heights.source_datum
     sources = Counter(record.time_source for record in placed.records if record.time_source)
-    return IngestFacts(
+    sorties = describe_sorties(placed.sorties, root)
+    return (IngestFacts(sorties=sorties) if sorties else IngestFacts()) | IngestFacts(
         photo_root=root,
         world=found.world,
         height_datum=source,
@@ -177,6 +179,7 @@ def summary(found: IngestTables, facts: IngestFacts | None = None) -> str:
     stated_s = next((row["offset_s"] for row in own), 0.0)
     return (
         f"{usable.count(True)} of {len(usable)} photos usable, {pluralize(found.cameras.num_rows, 'camera')}, "
+        + (f"{len(facts.sorties)} sorties, " if facts.sorties else "")
         + _describe_frame(found, facts)
         + (f", {marked} with RTK exposure marks" if marked else "")
         + (f", {logged} with poses from logs" if logged else "")

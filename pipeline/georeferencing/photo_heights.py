@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.facts import require
 from pipeline.engine.progress import pluralize
 from pipeline.geodesy.enu import AUTO_DATUM
 from pipeline.geodesy.vertical_datums import (
@@ -21,6 +22,7 @@ from pipeline.geodesy.vertical_datums import (
     is_orthometric,
     parse_height_datum,
 )
+from pipeline.georeferencing._sorties import find_sorties, is_other_level, measure_takeoff_level, number_photos
 from pipeline.readers.photos.dji_tags import RTK_SINGLE, PositionTrust
 from pipeline.readers.photos.photo_records import PhotoRecord
 from pipeline.readers.photos.pose_accuracy import CONSUMER
@@ -34,10 +36,8 @@ _WHY = {
 _NAMED = "named by the source of the positions"
 # A larger correction of a receiver's height may include a geoid.
 _LARGEST_CORRECTION_M = 10.0
-# A landing and a new start take longer.
-_SHORTEST_BREAK_S = 60.0
-# Two take-off points count as one below the first step. Below the second, a GNSS height does not tell them apart.
-_LEAST_STEP_M, _CERTAIN_STEP_M = 1.0, CONSUMER.vertical_m
+# Below this step, a GNSS height does not tell two take-off points apart.
+_CERTAIN_STEP_M = CONSUMER.vertical_m
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +103,7 @@ def choose_heights(
     reason = _WHY.get(datum, _NAMED) if automatic else "stated by the user"
     # A table need not call its only column of heights "above take-off", if the user does.
     if datum == TAKEOFF and any(record.relative_m is not None or _absolute_datum(record) for record in usable):
-        values, warnings = _join_takeoffs(records, may_shift=automatic)
+        values, warnings = _level_sorties(records, may_shift=automatic)
     if is_orthometric(datum):
         try:
             model = replace(Geoid.from_setting(geoid, datum), position_datum=position_datum, epoch=epoch)
@@ -184,36 +184,35 @@ def _undulations(records: Sequence[PhotoRecord], values: Sequence[float | None],
     return [by_row.get(row) for row in range(len(values))]
 
 
-def _join_takeoffs(records: Sequence[PhotoRecord], *, may_shift: bool) -> tuple[list[float | None], tuple[str, ...]]:
+def _level_sorties(records: Sequence[PhotoRecord], *, may_shift: bool) -> tuple[list[float | None], tuple[str, ...]]:
     """Heights above the first take-off point, and warnings about the other take-offs.
 
-    The altitude minus the height above take-off is the level of the take-off point. A step of it after a break may
+    The altitude minus the height above take-off is the level of the take-off point. A step of it between sorties may
     also come from the weather or the receiver, so only a large step of a GNSS altitude changes heights.
     """
     values = [record.relative_m for record in records]
-    timed = sorted(
-        (record.time.timestamp(), row, record.absolute_m - record.relative_m)
-        for row, record in enumerate(records)
-        if record.time and record.absolute_m is not None and record.relative_m is not None and not record.problem
-    )
-    if not timed:
-        return values, ()
-    times_s, rows, levels_m = map(np.array, zip(*timed, strict=True))
-    starts = np.flatnonzero(np.diff(times_s) > _SHORTEST_BREAK_S) + 1
-    flights = np.split(levels_m, starts)
-    noise_m = np.median(np.concatenate([np.abs(levels - np.median(levels)) for levels in flights]))
+    if not any(record.sortie for record in records):
+        records = number_photos(records, find_sorties(records))
+    levels_m = np.array([measure_takeoff_level(record) for record in records])
+    by_sortie: dict[int, list[int]] = defaultdict(list)
+    for row, record in enumerate(records):
+        if record.sortie and np.isfinite(levels_m[row]) and not record.problem:
+            by_sortie[record.sortie].append(row)
+    sorties = [by_sortie[number] for number in sorted(by_sortie)]
     warnings = []
-    for some, levels in zip(np.split(rows, starts), flights, strict=True):
-        step_m, first, start = float(np.median(levels) - np.median(flights[0])), records[some[0]], records[rows[0]]
-        if abs(step_m) < _LEAST_STEP_M + 5.0 * noise_m:
+    for some in sorties[1:]:
+        if not is_other_level(levels_m[some], levels_m[sorties[0]]):
             continue
+        step_m = float(np.median(levels_m[some]) - np.median(levels_m[sorties[0]]))
+        first = records[some[0]]
+        start = records[sorties[0][0]]
         text = (
             f"several take-offs: by the altitudes, the {pluralize(len(some), 'photo')} from {first.frame_id} on "
             f"started {abs(step_m):.1f} m {'higher' if step_m > 0.0 else 'lower'} than {start.frame_id}. "
         )
         if may_shift and abs(step_m) > _CERTAIN_STEP_M and first.absolute_by_gnss and start.absolute_by_gnss:
             for row in some:
-                values[row] += step_m
+                values[row] = require(values[row]) + step_m
             text += (
                 "Heights are above the first take-off point. If both are one place: --set ingest.height_datum=takeoff"
             )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
@@ -13,8 +13,11 @@ import numpy as np
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.geometry.arrays import Floats
+from pipeline.georeferencing._clock_steps import CountedEvent, find_clock_step, predict_offset
 from pipeline.georeferencing._clock_tests import PairRays, can_test_clock, measure_pair_errors, refine_clock_offset
 from pipeline.georeferencing._named_rows import find_rows
+from pipeline.georeferencing._sorties import Sortie, SortieRule, find_sorties, number_photos
+from pipeline.georeferencing._stale_tags import drop_stale_positions
 from pipeline.georeferencing.camera_clock import (
     STAMP_SIGMA_S,
     UTC_TIME_SOURCES,
@@ -24,11 +27,21 @@ from pipeline.georeferencing.camera_clock import (
     find_clock_matches,
     find_unmatched_exposures,
     format_time_span,
+    guess_time_zones,
     image_times,
+    is_rough,
+    is_time_zone,
     photo_times,
 )
 from pipeline.georeferencing.camera_pose import check_gimbal_against_mount
-from pipeline.georeferencing.clock_choice import ClockCandidate, ClockChoice, PairErrors, choose_clock, describe_clock
+from pipeline.georeferencing.clock_choice import (
+    ClockCandidate,
+    ClockChoice,
+    PairErrors,
+    choose_clock,
+    describe_clock,
+    name_owner,
+)
 from pipeline.georeferencing.exposure_marks import apply_mark
 from pipeline.georeferencing.lever_arms import PositionsOf
 from pipeline.georeferencing.log_streams import LogStreams, select_gimbal
@@ -40,6 +53,8 @@ from pipeline.readers.photos.photo_records import PhotoRecord
 
 # A camera's clock drifts less between the flights of a card. It may be set anew, but only many photos can show that.
 _SAME_CLOCK_S, _FEWEST_FOR_NEW_CLOCK = 10.0, 8
+# An offset in whole seconds is right if the photos agree with it within one.
+_RIGHT_OFFSET_S = 1.0
 # A glitch spoils the photos within this time.
 _GLITCH_NS = 10_000_000_000
 
@@ -83,6 +98,8 @@ class GeoreferencedPhotos:
     matches: PhotoMatches | None = None  # None if photos cannot be matched
     # Photos whose matches would decide their times, and are missing. The result is only final without such photos.
     unmatched: list[PhotoTimes] = field(default_factory=list)
+    sorties: Sequence[Sortie] = ()
+    _counted: list[CountedEvent] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         if not self.as_read:
@@ -129,54 +146,62 @@ class GeoreferencedPhotos:
             self._take_offers(names, streams, match, "log stamp")
             self._choose()
 
-    def group_by_clock(self) -> dict[tuple[str, int], list[PhotoRecord]]:
-        """Groups the images by their clock: a camera's, or that of the log they come from."""
-        out: dict[tuple[str, int], list[PhotoRecord]] = {}
-        for record in self.by_location.values():
-            # Nothing improves a whole pose in a local frame.
-            if record.image_problem or (record.local_m and not record.pose_problem):
-                continue
-            if stamp := self.stamps.get(record.location):
-                clock = f"images of {PurePosixPath(self._source(record).log.location).name}", stamp.log_index
-            elif record.location in self.marks:
-                clock = "photos with .MRK times", -1
-            elif self.as_read[record.location].time is not None:
-                clock = " ".join(f"photos {record.make} {record.model}".split()), -1
-            else:
-                continue
-            out.setdefault(clock, []).append(record)
-        return out
+    def assign_sorties(self, rule: SortieRule) -> None:
+        """Decides which photos belong together, from what the tags and the lists say."""
+        timed = [choice.time is not choice.offers[0] for choice in self.choices if not choice.photo.image_problem]
+        records = self.records
+        if not all(timed):
+            # The times of marks and lists are not on the clock of the camera.
+            records = [replace(one, time=self.as_read[one.location].time or one.time) for one in records]
+        self.sorties = find_sorties(records, rule)
+        self.as_read = {one.location: one for one in number_photos(list(self.as_read.values()), self.sorties)}
+        self._choose()
+
+    def list_clocks(self) -> list[tuple[str, list[PhotoRecord]]]:
+        """The name and the images of each clock: that of a camera, of its marks, or of the log they come from."""
+        groups: dict[tuple[str, int], list[PhotoRecord]] = defaultdict(list)
+        for sortie in self.sorties or find_sorties(self.records):
+            for record in (self.by_location[photo.location] for photo in sortie.photos):
+                # Nothing improves a whole pose in a local frame.
+                if record.local_m and not record.pose_problem:
+                    continue
+                if stamp := self.stamps.get(record.location):
+                    groups[
+                        f"images of {PurePosixPath(self._source(record).log.location).name}", stamp.log_index
+                    ].append(record)
+                elif record.location in self.marks:
+                    groups["photos with .MRK times", sortie.clock].append(record)
+                elif self.as_read[record.location].time is not None:
+                    groups[f"photos {sortie.model}".strip(), sortie.clock].append(record)
+        counts = Counter(name for name, _ in groups)
+        return [
+            (name if counts[name] == 1 else f"{name} (sortie {photos[0].sortie})", photos)
+            for (name, _), photos in groups.items()
+        ]
 
     def assign_by_clock(self, clock: str, group: Sequence[PhotoRecord]) -> None:
         """Takes offers for images of one clock, flight by flight. Raises an error if no log clearly fits a camera."""
         stamped = group[0].location in self.stamps
-        logs = sorted((one for one in self.logs if one.track and not one.has_image_names), key=lambda one: one.log.name)
-        if stamped:
-            # Other recordings with images are those of other times, unless they have what this one lacks.
-            is_whole = not any(record.pose_problem for record in group)
-            numbers = {self.stamps[name].log_index for name in (self.stamps if is_whole else [group[0].location])}
-            logs = [one for one in logs if all(one.log.name != self.logs[number].log.name for number in numbers)]
-        waiting, refused, ambiguity = list(group), list[str](), ""
+        logs = self._list_timed_logs(group)
+        waiting = list(group)
+        refused: list[str] = []
+        ambiguity = ""
         known: ClockCandidate | None = None
         while waiting and logs:
             photos = self._times(waiting)
             # The user's offset does not apply to a video clock that counts from the start of the video, nor to marks.
             stated_s = None if photos.from_marks or (photos.from_log and not photos.is_utc) else self.clock_offset_s
-            known_s, candidates, refused = known.match.offset_s if known else None, list[ClockCandidate](), []
-            for streams in logs:
-                if isinstance(found := find_clock_matches(photos, streams, stated_s, known_s), str):
-                    refused.append(f"{streams.log.name}: {found}")
-                    self.refusals.setdefault(streams.log.name, found)
-                else:
-                    candidates += [ClockCandidate(streams, match) for match in found]
+            known_s = known.match.offset_s if known else None
+            candidates, refused = self._find_candidates(photos, logs, stated_s, known_s)
             candidates = _drop_other_clocks(known, candidates)
-            if not candidates:
-                break
             choice = self._choose_clock(photos, candidates, logs, expect_offset(photos, stated_s, known_s))
-            if not choice.chosen:
+            best = choice.chosen[0] if choice.chosen else None
+            if cut := find_clock_step(photos, [best.streams] if best else logs, best.match if best else None):
+                self._assign_around_step(clock, photos, cut)
+                return
+            if best is None:
                 ambiguity = choice.reason
                 break
-            best = choice.chosen[0]
             doubts = [choice.reason] if choice.reason else []
             if known and not _keeps_clock(known, best):
                 differ = f"{best.log_name} disagrees with {known.log_name} ({known.match.offset_s:+.1f} s)"
@@ -186,14 +211,64 @@ class GeoreferencedPhotos:
             logs = [streams for streams in logs if all(streams is not one.streams for one in choice.chosen)]
         refused = [ambiguity] if ambiguity else refused
         is_spare = all(one.log.repeats_tags for one in self.logs) and all(one.position for one in group)
-        is_needed = not (stamped or is_spare or all(one.placed_by_log for one in group))
-        if refused and len(waiting) == len(group) and is_needed and not self.unmatched:
-            raise _clock_mismatch_error(clock, self._times(group).records, self.logs, refused)
+        if (
+            refused
+            and len(waiting) == len(group)
+            and not (stamped or is_spare or all(one.placed_by_log for one in group))
+        ):
+            self._refuse(clock, group, refused)
         # Frames of one video without a matching log are no error, because other videos may work.
-        reason = "; ".join(refused) if stamped or ambiguity else ""
+        reason = "; ".join(refused) if stamped or ambiguity or len(waiting) == len(group) else ""
         for record in waiting:
             self._mark_unplaced(record, reason or ("no log covers its time" if self.clocks else ""))
         self._choose()
+
+    def _refuse(self, clock: str, group: Sequence[PhotoRecord], refused: Sequence[str]) -> None:
+        """Raises an error, unless matches may still decide, or a log has placed other photos of this model."""
+        models = {(one.make, one.model) for one in self.records if one.placed_by_log}
+        if not self.unmatched and (group[0].make, group[0].model) not in models:
+            raise _clock_mismatch_error(clock, self._times(group).records, self.logs, refused)
+
+    def _list_timed_logs(self, group: Sequence[PhotoRecord]) -> list[LogStreams]:
+        """Those in which the images of one clock may be found by their times."""
+        logs = sorted((one for one in self.logs if one.track and not one.has_image_names), key=lambda one: one.log.name)
+        if group[0].location not in self.stamps:
+            return logs
+        # Other recordings with images are those of other times, unless they have what this one lacks.
+        is_whole = not any(record.pose_problem for record in group)
+        numbers = {self.stamps[name].log_index for name in (self.stamps if is_whole else [group[0].location])}
+        return [one for one in logs if all(one.log.name != self.logs[number].log.name for number in numbers)]
+
+    def _find_candidates(
+        self, photos: PhotoTimes, logs: Sequence[LogStreams], stated_s: float | None, known_s: float | None
+    ) -> tuple[list[ClockCandidate], list[str]]:
+        """All ways in which the photos fit the logs, and why each other log does not fit."""
+        candidates = []
+        refused = []
+        for streams in logs:
+            by_counter_s = predict_offset(photos, streams, self._counted)
+            found = find_clock_matches(photos, streams, stated_s, known_s if by_counter_s is None else by_counter_s)
+            if isinstance(found, str):
+                refused.append(f"{streams.log.name}: {found}")
+                self.refusals.setdefault(streams.log.name, found)
+            else:
+                candidates += [ClockCandidate(streams, match) for match in found]
+        if candidates or stated_s is not None or known_s is not None:
+            return candidates, refused
+        for streams in logs:
+            tested = (self._correct_clock(photos, streams, match) for match in guess_time_zones(photos, streams))
+            candidates += [ClockCandidate(streams, match) for match in tested if match.anchors]
+        return candidates, refused
+
+    def _assign_around_step(self, clock: str, photos: PhotoTimes, cut: int) -> None:
+        """The photos before and after a clock was set have an offset each."""
+        before, after = photos.records[cut - 1 : cut + 1]
+        self.sound_clocks[
+            f"the clock of the {name_owner(clock, photos)} was set between {before.frame_id} and {after.frame_id}"
+        ] = None
+        for side in sorted((photos.records[:cut], photos.records[cut:]), key=len, reverse=True):
+            records = [self.by_location[record.location] for record in side]
+            self.assign_by_clock(f"{clock} ({side[0].frame_id} to {side[-1].frame_id})", records)
 
     def _choose_clock(
         self,
@@ -202,6 +277,8 @@ class GeoreferencedPhotos:
         logs: Sequence[LogStreams],
         expected: tuple[float, float] | None,
     ) -> ClockChoice:
+        if not candidates:
+            return ClockChoice(())
         choice = choose_clock(photos, candidates, logs, expected, self.pair_errors)
         if not choice.has_rivals or self.matches is None or (pairs := self._find_matches(photos)) is None:
             return choice
@@ -211,8 +288,16 @@ class GeoreferencedPhotos:
 
         return choose_clock(photos, candidates, logs, expected, measure)
 
+    def _test_offset(self, photos: PhotoTimes, streams: LogStreams, match: ClockMatch) -> ClockMatch:
+        """The content of the photos corrects an offset that neither events nor positions confirm."""
+        stated_s = self.clock_offset_s
+        if match.anchors or photos.from_log or not (stated_s is None or is_rough(photos, stated_s)):
+            return match
+        corrected = self._correct_clock(photos, streams, match)
+        has_seconds = stated_s is not None and not is_time_zone(photos, stated_s)
+        return match if has_seconds and abs(corrected.offset_s - match.offset_s) <= _RIGHT_OFFSET_S else corrected
+
     def _correct_clock(self, photos: PhotoTimes, streams: LogStreams, match: ClockMatch) -> ClockMatch:
-        """For an offset that neither the user, nor events, nor positions confirm."""
         if self.correct_clock:
             return self.correct_clock(photos, streams, match)
         if self.matches is None or not can_test_clock(streams, match):
@@ -238,8 +323,7 @@ class GeoreferencedPhotos:
             streams, doubt = select_gimbal(streams, match.events if np.any(match.event >= 0) else None)
             if doubt:
                 self.notes[doubt] = None
-            if self.clock_offset_s is None and not match.anchors and not photos.from_log:
-                match = self._correct_clock(photos, streams, match)
+            match = self._test_offset(photos, streams, match)
             if len(self.logs) > 1 + photos.from_log:
                 match = replace(match, method=f"{PurePosixPath(streams.log.name).name}: {match.method}")
             self.clocks.append(_clock_row(clock, streams, match))
@@ -251,6 +335,7 @@ class GeoreferencedPhotos:
             if match.events is not None and not photos.from_log and one is chosen[0]:
                 for kind, texts in zip(("photos", "triggers"), find_unmatched_exposures(photos, match), strict=True):
                     self.unmatched_exposures[kind] += texts
+            self._counted += CountedEvent.list_ends(photos, streams, match)
             covered |= self._take_offers(names, streams, match, "log clock")
         return [record for record in photos.records if record.location not in covered]
 
@@ -308,11 +393,14 @@ def georeference(
     pair_errors: PairErrors | None = None,
     positions_of: PositionsOf = "auto",
     matches: PhotoMatches | None = None,
+    sortie_rule: SortieRule = "auto",
 ) -> GeoreferencedPhotos:
     """Gives each photo the best time and pose of its tags, its mark and the logs; or the reason why it has none.
 
     With `matches`, the content of the photos decides doubtful times. The result names the photos that these lack.
     """
+    if any(streams.track and not streams.has_image_names for streams in logs):
+        records = drop_stale_positions(records)
     by_location = {record.location: record for record in records}
     if clock_offset_s is not None and not any(record.time_source in UTC_TIME_SOURCES for record in records):
         # The camera and the app are in one time zone.
@@ -332,7 +420,9 @@ def georeference(
         if streams.track is not None:
             photos.assign_by_name(streams)
             photos.assign_by_stamp(number, streams)
-    for (clock, _), group in photos.group_by_clock().items():
+    photos.assign_sorties(sortie_rule)
+    # The times of many photos are the surest, and may decide those of a few.
+    for clock, group in sorted(photos.list_clocks(), key=lambda clock: -len(clock[1])):
         photos.assign_by_clock(clock, group)
     photos.mark_unnamed()
     photos.notes |= dict.fromkeys(check_offers([one for one in photos.choices if not one.photo.image_problem]))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -15,6 +15,7 @@ from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.lever_arms import PositionsOf, carry_to_camera
 from pipeline.georeferencing.offers import HEIGHTS, Offer, Place, TimingSigmas, offer_tags
+from pipeline.georeferencing.photo_heights import best_height_datum
 from pipeline.readers.photos.dji_tags import PositionAccuracy, PositionTrust
 from pipeline.readers.photos.photo_records import PhotoRecord
 from pipeline.readers.photos.pose_accuracy import LoggedSigmas, pose_sigmas
@@ -53,8 +54,21 @@ def choose_poses(
         offers.append([carry_to_camera(photo, one, every, positions_of) for one in every])
     times = [min(some, key=lambda one: one.time_sigma_s) for some in offers]
     positions = _find_best(photos, offers, _rank_position)
+    datums = Counter(map(_find_datum, photos, positions))
+    if len(datums.keys() - {""}) > 1:
+        # A photo whose height has another datum than those of the run would lose its position.
+        usual = max(datums.keys() - {""}, key=lambda datum: (datums[datum], datum))
+        fitting = [
+            [one for one in some if _find_datum(photo, one) == usual] or some
+            for photo, some in zip(photos, offers, strict=True)
+        ]
+        positions = _find_best(photos, fitting, _rank_position)
     attitudes = _find_best(photos, offers, _rank_attitude)
     return list(map(PoseChoice, photos, offers, times, positions, attitudes))
+
+
+def _find_datum(photo: PhotoRecord, offer: Offer) -> str:
+    return best_height_datum(with_place(photo, offer.place)) if offer.place else ""
 
 
 def _find_best(

@@ -26,6 +26,10 @@ from pipeline.refinement.flight.focal_length import TAG_SIGMA, is_determined
 _FOUND_SIGMA = 0.1
 # The height above take-off questions a trusted focal length beyond this factor. Hills explain it as well.
 _SURPRISING_HEIGHT = 2.0
+# Sigma of the height of a take-off point above the mapped ground: it may be on a rim, a roof, or in a valley.
+_RELIEF_M = 12.0
+# Focal lengths over the longer side of the image: 14 and 290 mm on 35 mm film, and a fisheye of 180 degrees.
+_SHORTEST_FOCAL, _LONGEST_FOCAL, _SHORTEST_FISHEYE = 0.4, 8.0, 0.25
 # The corner of a fisheye is at least this many focal lengths from the centre.
 _FISHEYE_RADIUS = 0.75
 # Least sigma of the principal point of a turned photo, as a share of its size.
@@ -200,13 +204,27 @@ def _check_focal_length(lens: _OrientedLens, scale: KnownScale, options: Orienta
     has_height = lens.follows_height and scale.above_ground_m
     if has_height and (focal_px := lens.find_focal_by_height(scale.unit_m, scale.above_ground_m)):
         return _replace_focal_length(lens, focal_px, TAG_SIGMA, "pair.above_ground_m")
-    if focal_px := lens.find_focal_by_height(scale.unit_m):
-        is_contradicted = lens.follows_height and _differ(focal_px, given_px, options.doubtful_focal_factor)
-        if is_guess or is_contradicted:
-            return _replace_focal_length(lens, focal_px, DOUBTFUL_FOCAL_SIGMA, "the height above take-off")
+    if (focal_px := lens.find_focal_by_height(scale.unit_m)) and _is_possible(lens.given.camera, focal_px):
+        sigma = _find_takeoff_sigma(lens)
+        factor = options.doubtful_focal_factor ** (sigma / DOUBTFUL_FOCAL_SIGMA)
+        if is_guess or (lens.follows_height and _differ(focal_px, given_px, factor)):
+            return _replace_focal_length(lens, focal_px, sigma, "the height above take-off")
     # From straight above, the guess scales the depths, and leaves the plan as it is.
     keeps_plan = lens.is_nadir and all(frame.has_position for frame in lens.frames)
     return LensChange(LensFinding.OPEN_FOCAL, lens.camera_id) if is_guess and not keeps_plan else None
+
+
+def _is_possible(camera: Camera, focal_px: float) -> bool:
+    """Whether any lens of a drone has this focal length."""
+    shortest = _SHORTEST_FISHEYE if camera.model == "fisheye" else _SHORTEST_FOCAL
+    return shortest <= focal_px / max(camera.width, camera.height) <= _LONGEST_FOCAL
+
+
+def _find_takeoff_sigma(lens: _OrientedLens) -> float:
+    """Of a focal length from the height above take-off, as a share. The range of usual lenses limits it."""
+    heights_m = [frame.above_takeoff_m for frame in lens.frames if (frame.above_takeoff_m or 0.0) > 0.0]
+    of_height = np.hypot(DOUBTFUL_FOCAL_SIGMA, _RELIEF_M / np.median(np.array(heights_m, np.float64)))
+    return max(DOUBTFUL_FOCAL_SIGMA, float((of_height**-2.0 + GUESSED_FOCAL_SIGMA**-2.0) ** -0.5))
 
 
 def _replace_focal_length(lens: _OrientedLens, focal_px: float, sigma: float, source: str) -> LensChange:

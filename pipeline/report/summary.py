@@ -163,6 +163,8 @@ def flight_lines(numbers: Numbers) -> Iterator[Line]:
         size = f"{camera['width']} x {camera['height']}, {camera['model']}, f = {camera['fx']:.0f} px"
         source = camera["source"].removesuffix(", refined")
         yield "Camera", f"{camera['camera_id']}: {size}; calibration from {source}"
+    for sortie in flown.get("sorties", ()):
+        yield "Sortie", sortie.removeprefix("sortie ")
     yield from flown.get("processing", ())
     yield "Poses from", "; ".join(f"{one['value']} ({one['n']})" for one in flown["pose_sources"][:3]) or MISSING
     if sources := flown.get("position_sources"):
@@ -331,6 +333,7 @@ def _flight_numbers(run: RunData) -> dict[str, Any]:
             for row in run.cameras.to_pylist()
             if row["camera_id"] in used
         ],
+        **({"sorties": [sortie.describe() for sortie in facts.sorties]} if facts.sorties else {}),
         "pose_sources": count_values(usable, "pose_source"),
         "position_sources": facts.position_sources,
         "height_datum": facts.height_datum,

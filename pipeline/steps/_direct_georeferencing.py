@@ -93,6 +93,7 @@ def _match_clocks(job: IngestJob, photos: Sequence[PhotoRecord], marks: MarkAssi
             marks=marks.mark_by_photo,
             positions_of=options.positions_of,
             matches=matches,
+            sortie_rule=options.sorties,
         )
         if not placed.unmatched:
             break

@@ -13,6 +13,7 @@ from pipeline.engine.facts import IngestFacts
 from pipeline.engine.limits import CALIBRATION_BYTES
 from pipeline.engine.work import Work
 from pipeline.georeferencing._rig import RigSettings
+from pipeline.georeferencing._sorties import SortieRule
 from pipeline.georeferencing.exposure_marks import MarkFile
 from pipeline.georeferencing.ingest import read_all_lenses, read_exposure_marks
 from pipeline.georeferencing.lever_arms import PositionsOf
@@ -78,6 +79,7 @@ class IngestOptions:
     geoid: float | str | None = None
     panel_reflectance: float | dict[str, float] | None = None
     orientation: OrientationOptions = ALL_RULES
+    sorties: SortieRule = "auto"
 
     @property
     def stated_offset_s(self) -> float | None:

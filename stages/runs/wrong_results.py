@@ -36,7 +36,7 @@ RELEASES = {
     "0.5.0": Release("0.5.0", {"ingest": 28, "refine": 32, "fuse": 27, "score": 22}),
     "0.6.0": Release("0.6.0", {"ingest": 30, "refine": 34, "fuse": 29, "score": 23}),
     "0.7.0": Release("0.7.0", {"ingest": 31, "refine": 36, "fuse": 32, "score": 24}),
-    "unreleased": Release("0.7.0 with later changes", {"ingest": 31, "refine": 37, "fuse": 32, "score": 25}),
+    "unreleased": Release("0.7.0 with later changes", {"ingest": 32, "refine": 38, "fuse": 32, "score": 25}),
 }
 
 

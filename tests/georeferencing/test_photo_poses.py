@@ -94,11 +94,14 @@ class TestClock:
         assert enu(found.records[0]) == pytest.approx(along(time_s[:1])[0], abs=1e-4)
 
     def test_a_statement_that_the_intervals_contradict_is_refused(self) -> None:
-        for stated in (3637.0, 39.0, -37.0):
+        for stated in (3637.0, 39.5, 50.0, -37.0, 900.0):
             with pytest.raises(MissingInformationError, match=r"clock_offset_s is .* give \+37\.00 s"):
                 placed(photos(shots(), 37.0), log(), clock_offset_s=stated)
-        found = placed(photos(shots(), 37.0), log(), clock_offset_s=37.0)
-        assert {record.time_source for record in found.records} == {"log event"}
+
+    @pytest.mark.parametrize(("true_s", "stated_s"), [(37.0, 37.0), (37.0, 45.0), (7237.0, 7200.0)])
+    def test_events_correct_whole_seconds_and_a_time_zone(self, true_s: float, stated_s: float) -> None:
+        found = placed(photos(shots(), true_s), log(), clock_offset_s=stated_s)
+        assert np.array([*map(enu, found.records)]) == pytest.approx(along(shots()), abs=1e-3)
 
     def test_the_log_of_another_day_is_not_taken_for_a_clock_days_off(self) -> None:
         rng = np.random.default_rng(8)
@@ -113,9 +116,15 @@ class TestClock:
         assert {record.time_source for record in found.records} == {"log event"}
 
     def test_photos_of_another_place_are_not_moved_to_the_log(self) -> None:
-        elsewhere = photos(shots(), 37.0, position=PhotoPosition(48.0, 11.0, "exif position"))
+        places = (PhotoPosition(48.0 + 1e-4 * k, 11.0, "exif position") for k in range(20))
+        elsewhere = [replace(one, position=place) for one, place in zip(photos(shots(), 37.0), places, strict=True)]
         with pytest.raises(MissingInformationError, match="km from the log's positions"):
             placed(elsewhere, log())
+
+    def test_events_that_fit_beat_a_tag_that_never_changes(self) -> None:
+        found = placed(photos(shots(), 37.0, position=PhotoPosition(48.0, 11.0, "exif position")), log())
+        assert np.array([*map(enu, found.records)]) == pytest.approx(along(shots()), abs=1e-3)
+        assert {record.notes for record in found.records} == {("its position tag never changes, so it is not used",)}
 
     def test_times_that_do_not_overlap_name_the_offset_that_would(self) -> None:
         with pytest.raises(MissingInformationError) as error:

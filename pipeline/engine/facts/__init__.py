@@ -20,6 +20,7 @@ from pipeline.engine.facts._ingest import (
     RecordedDatum,
     RigConflict,
     RigidMount,
+    SortieFacts,
     UnusedInputs,
 )
 from pipeline.engine.facts._match import MatchFacts
@@ -146,6 +147,7 @@ __all__ = [
     "SharedError",
     "SimilarityErrors",
     "SiteGrid",
+    "SortieFacts",
     "StageFacts",
     "SurfaceFacts",
     "SurveyError",

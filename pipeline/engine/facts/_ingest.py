@@ -9,6 +9,7 @@ from statistics import median
 from pydantic import Field
 
 from pipeline.engine.facts._records import Facts, StageFacts
+from pipeline.engine.progress import pluralize
 
 
 class Origin(Facts):
@@ -186,6 +187,24 @@ class RigConflict(Facts):
     lever_arm_m: Sequence[float] = ()
 
 
+class SortieFacts(Facts):
+    """The photos of one camera on one take-off."""
+
+    sortie: int  # as in `frames`
+    camera: int  # the same for the sorties of one camera body
+    model: str
+    serial: str  # empty if the tags have none
+    photos: int
+    first: str  # the path of that photo
+    last: str
+
+    def describe(self) -> str:
+        """In one line."""
+        body = ", ".join(filter(None, [self.model, self.serial and f"serial {self.serial}"]))
+        camera = f"camera {self.camera} ({body})" if body else f"camera {self.camera}"
+        return f"sortie {self.sortie}: {pluralize(self.photos, 'photo')} of {camera}, {self.first} to {self.last}"
+
+
 class IngestFacts(StageFacts):
     """Where the flight is, and where its data come from."""
 
@@ -215,6 +234,7 @@ class IngestFacts(StageFacts):
     photos_with_notes: int = 0
     placement: ModelPlacement | None = None  # None if the log holds the photos
     panels: Sequence[PanelReading] = ()
+    sorties: Sequence[SortieFacts] = ()  # empty for a single one
     unused_inputs: Sequence[UnusedInputs] = ()  # in no key of a later stage
 
     @property

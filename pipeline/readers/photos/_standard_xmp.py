@@ -19,7 +19,14 @@ NAMESPACES = {
     "http://ns.adobe.com/xap/1.0/": "xmp:",
     "http://ns.adobe.com/photoshop/1.0/": "photoshop:",
 }
-_TEXTS = {"tiff:Make": "Image Make", "tiff:Model": "Image Model", "tiff:Software": "Image Software"}
+BELOW_ZERO = (1.0, 3.0)
+"""The values of GPSAltitudeRef for a negative altitude. Exif 3.0 has added the second."""
+_TEXTS = {
+    "tiff:Make": "Image Make",
+    "tiff:Model": "Image Model",
+    "tiff:Software": "Image Software",
+    "exif:BodySerialNumber": "EXIF BodySerialNumber",
+}
 # The Mavic Air 2 has the second as the model in its own XMP.
 _BLANKS = ("", "Test_Pro")
 _NUMBERS = {
@@ -40,10 +47,12 @@ _NUMBERS = {
 _TIMES = ("exif:DateTimeOriginal", "photoshop:DateCreated", "exif:DateTimeDigitized", "xmp:CreateDate")
 # ISO 8601. Some programs keep EXIF's colons and space.
 _TIME = re.compile(r"(\d{4})[-:](\d\d)[-:](\d\d)[T ](\d\d:\d\d)(:\d\d)?(?:[.,](\d+))?(Z|[-+]\d\d:\d\d)?")
+_POSITION = ("GPS GPSLatitude", "GPS GPSLatitudeRef", "GPS GPSLongitude", "GPS GPSLongitudeRef")
+_ALTITUDE = ("GPS GPSAltitude", "GPS GPSAltitudeRef")
 # Tags that only make sense together come from one source: the first that has the first of them.
 _FACTS = (
-    ("GPS GPSLatitude", "GPS GPSLatitudeRef", "GPS GPSLongitude", "GPS GPSLongitudeRef"),
-    ("GPS GPSAltitude", "GPS GPSAltitudeRef"),
+    _POSITION,
+    _ALTITUDE,
     ("GPS GPSTimeStamp", "GPS GPSDate", "GPS GPSDateStamp"),
     (
         "EXIF DateTimeOriginal",
@@ -68,11 +77,26 @@ def complete_tags(exif: Mapping[str, Any], packets: Sequence[Mapping[str, str]])
     """The tags of EXIF, with each missing fact from the first XMP packet that has it."""
     tags = dict(exif)
     for further in map(_translate, packets):
+        if "GPS GPSLatitude" in further and _lacks_fix(tags):
+            # The altitude is then a placeholder too.
+            tags = {name: tag for name, tag in tags.items() if name not in _POSITION + _ALTITUDE}
+        if "GPS GPSAltitude" in further and "GPS GPSLatitude" not in tags and _is_zero(tags.get(_ALTITUDE[0])):
+            del tags[_ALTITUDE[0]]
         for names in (*_FACTS, *((name,) for name in further.keys() - _TOGETHER)):
             if names[0] in further and not _has_value(tags.get(names[0])):
                 tags = {name: tag for name, tag in tags.items() if name not in names}
                 tags |= {name: further[name] for name in names if name in further}
     return tags
+
+
+def _lacks_fix(tags: Mapping[str, Any]) -> bool:
+    """A receiver without a fix writes zeros."""
+    return _is_zero(tags.get("GPS GPSLatitude")) and _is_zero(tags.get("GPS GPSLongitude"))
+
+
+def _is_zero(tag: Any) -> bool:
+    values = getattr(tag, "values", None)
+    return isinstance(values, list) and not any(getattr(value, "numerator", value) for value in values)
 
 
 def _has_value(tag: Any) -> bool:
@@ -88,7 +112,7 @@ def _translate(properties: Mapping[str, str]) -> dict[str, _Tag]:
     for own, name in _NUMBERS.items():
         if math.isfinite(value := _parse_fraction(properties.get(own, "").partition(",")[0])):
             tags[name] = _Tag([value])
-    if tags.get("GPS GPSAltitudeRef") == _Tag([1.0]) and "GPS GPSAltitude" in tags:
+    if _parse_fraction(properties.get("exif:GPSAltitudeRef", "")) in BELOW_ZERO and "GPS GPSAltitude" in tags:
         tags["GPS GPSAltitude"] = _Tag([abs(float(tags["GPS GPSAltitude"].values[0]))])
     latitude = _translate_coordinate(properties, "GPSLatitude", "NS")
     longitude = _translate_coordinate(properties, "GPSLongitude", "EW")

@@ -1,11 +1,10 @@
-"""Collects the tags of a photo. Each fact comes from its EXIF, else from its XMP, else from an XMP file beside it."""
+"""Collects the tags of a photo. Each fact comes from its EXIF, else from its XMP, else from the XMP files beside it."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 
 from pipeline.readers.files import is_url, name_sidecars, read_source
@@ -23,6 +22,7 @@ from pipeline.readers.photos.photo_tags import (
 
 # Positions that differ by more were not only rounded, deg.
 _SAME_POSITION_DEG = 1e-6
+_SAME_HEIGHT_M = 0.1
 # EXIF and the start of XMP lie within two segments of a JPEG.
 _HEAD_BYTES = 1 << 17
 
@@ -30,20 +30,28 @@ _HEAD_BYTES = 1 << 17
 def collect_tags(data: bytes, packet: bytes, notes: list[str], location: str = "") -> tuple[Exif, Xmp]:
     """The tags of an image file, whose usual tag for XMP holds `packet`. A source that is not used gets a note."""
     inner = _read_inner_xmp(data, packet, notes)
-    file, outer = _read_sidecar(location, notes)
-    xmp = Xmp({**outer.tags, **_read_earlier_tags(data), **inner.tags}, inner.creator_tool or outer.creator_tool)
+    sidecars = _read_sidecars(location, notes)
+    packets = (inner, *sidecars.values())
+    # Later entries win.
+    tags = [*(outer.tags for outer in reversed(sidecars.values())), _read_earlier_tags(data), inner.tags]
+    xmp = Xmp(
+        {name: value for some in tags for name, value in some.items()},
+        next((one.creator_tool for one in packets if one.creator_tool), ""),
+        {name: value for one in reversed(packets) for name, value in one.standard.items()},
+    )
     # MakerNotes are slow to read, and only stand in for these angles.
     has_angles = all(xmp_number(xmp, name) is not None for name in (*makers.GIMBAL_TAGS[0], makers.HEADING_TAGS[0]))
     try:
-        exif = read_exif(_read_raw_profile(data, "exif") or data, maker_notes=not has_angles, packets=(inner, outer))
+        exif = read_exif(_read_raw_profile(data, "exif") or data, maker_notes=not has_angles, packets=packets)
     except MemoryError:
         raise
     except Exception as error:  # noqa: BLE001 - exifread raises many types of exceptions for damaged tags
         notes.append(f"EXIF cannot be read ({type(error).__name__}: {error})")
-        exif = read_exif(b"", packets=(inner, outer))
-    if file and _has_other_position(read_exif(b"", packets=(outer,)), exif):
-        notes.append(f"the position in {Path(file).name} is not used, because the photo has another one")
-    return exif, replace(xmp, standard={**outer.standard, **inner.standard})
+        exif = read_exif(b"", packets=packets)
+    for name, outer in sidecars.items():
+        if what := _name_difference(read_exif(b"", packets=(outer,)), exif):
+            notes.append(f"the {what} in {name} is not used, because the photo has another one")
+    return exif, xmp
 
 
 def _read_inner_xmp(data: bytes, packet: bytes, notes: list[str]) -> Xmp:
@@ -66,16 +74,20 @@ def _read_earlier_tags(data: bytes) -> Mapping[str, str]:
     return {}
 
 
-def _read_sidecar(location: str, notes: list[str]) -> tuple[str, Xmp]:
-    """Its path and its tags. A run reads photos in object storage from their copies."""
+def _read_sidecars(location: str, notes: list[str]) -> dict[str, Xmp]:
+    """Their tags by their names, the first in rank first. A run reads photos in object storage from their copies."""
     files = filter(os.path.isfile, name_sidecars(location)) if location and not is_url(location) else iter(())
-    if not (file := next(files, "")):
-        return "", Xmp()
-    try:
-        return file, read_xmp(read_source(file, MOST_XMP_BYTES + 1))
-    except ValueError as error:
-        notes.append(f"the XMP file {Path(file).name} is refused ({error}): write it again, or delete it")
-        return "", Xmp()
+    sidecars: dict[str, Xmp] = {}
+    for file in files:
+        name = Path(file).name
+        # Some disks ignore the case of a name.
+        if name.casefold() in map(str.casefold, sidecars):
+            continue
+        try:
+            sidecars[name] = read_xmp(read_source(file, MOST_XMP_BYTES + 1))
+        except ValueError as error:
+            notes.append(f"the XMP file {name} is refused ({error}): write it again, or delete it")
+    return sidecars
 
 
 def _read_raw_profile(data: bytes, kind: str) -> bytes:
@@ -89,6 +101,13 @@ def _read_raw_profile(data: bytes, kind: str) -> bytes:
     return b""
 
 
-def _has_other_position(one: Exif, other: Exif) -> bool:
+def _name_difference(one: Exif, other: Exif) -> str:
+    """What both have, and is not the same; or empty."""
+
+    def differ(a: float | None, b: float | None, limit: float) -> bool:
+        return a is not None and b is not None and abs(a - b) > limit
+
     pairs = (one.latitude_deg, other.latitude_deg), (one.longitude_deg, other.longitude_deg)
-    return any(a is not None and b is not None and abs(a - b) > _SAME_POSITION_DEG for a, b in pairs)
+    if any(differ(a, b, _SAME_POSITION_DEG) for a, b in pairs):
+        return "position"
+    return "height" if differ(one.altitude_m, other.altitude_m, _SAME_HEIGHT_M) else ""

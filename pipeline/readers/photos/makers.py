@@ -205,6 +205,7 @@ class Band:
 
 SPECTRAL_KINDS = (BandKind.PANCHROMATIC, BandKind.GREEN, BandKind.OTHER_BAND)
 
+SERIAL_TAGS = ("CameraSerialNumber", "DroneSerialNumber")
 CAPTURE_TAGS = ("CaptureUUID", "Camera:CaptureUUID", "micasense:CaptureId")
 BAND_TAGS, _LENS_TAGS = ("Camera:BandName", "BandName"), ("ImageSource", "skydio:CameraSource")
 # DJI's multispectral cameras state the exposure time in microseconds, and the gain as a factor.

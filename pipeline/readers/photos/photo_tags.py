@@ -16,7 +16,7 @@ import exifread
 from defusedxml import DefusedXmlException
 from defusedxml.ElementTree import fromstring
 
-from pipeline.readers.photos._standard_xmp import NAMESPACES, complete_tags
+from pipeline.readers.photos._standard_xmp import BELOW_ZERO, NAMESPACES, complete_tags
 
 # exifread logs unusual tags. Without a handler, Python prints them on stderr.
 logging.getLogger("exifread").addHandler(logging.NullHandler())
@@ -59,6 +59,7 @@ class Exif:
     f_number: float | None = None
     iso: float | None = None
     black_levels: tuple[float, ...] = ()  # DNG's BlackLevel, as multispectral cameras write it
+    serial: str = ""  # Of the camera body
 
 
 def read_exif(data: bytes, *, maker_notes: bool = True, packets: Sequence[Xmp] = ()) -> Exif:
@@ -105,6 +106,8 @@ def read_exif(data: bytes, *, maker_notes: bool = True, packets: Sequence[Xmp] =
         f_number=positive_or_none(_number(tags, "EXIF FNumber")),
         iso=positive_or_none(_number(tags, "EXIF ISOSpeed", "EXIF ISOSpeedRatings", "EXIF PhotographicSensitivity")),
         black_levels=tuple(_numbers(tags, "Image BlackLevel") or _numbers(tags, "Image Tag 0xC61A")),
+        # Some cameras write only zeros.
+        serial=_text(tags, "EXIF BodySerialNumber").lstrip("0"),
     )
 
 
@@ -175,8 +178,7 @@ def _degrees(tags: Tags, name: str, reference: str) -> float | None:
 
 def _altitude(tags: Tags) -> float | None:
     value = _number(tags, "GPS GPSAltitude")
-    # Unsigned; reference 1 means below sea level.
-    return -value if value is not None and _number(tags, "GPS GPSAltitudeRef") == 1.0 else value
+    return -value if value is not None and _number(tags, "GPS GPSAltitudeRef") in BELOW_ZERO else value
 
 
 def _attitude(tags: Tags, names: tuple[str, str, str]) -> tuple[float, float, float] | None:

@@ -28,8 +28,7 @@ class AdjustmentOptions:
     barometer_scale: float = rule(0.03, off=0.0)
     # Only larger climbs, in both log and photos, show that scale, m. Smaller ones are mostly noise and drift.
     least_climb_m: float = rule(10.0, off=0.0)
-    # After a longer pause, mount and position have new errors, s. A change of batteries takes longer.
-    takeoff_pause_s: float = rule(120.0, off=np.inf)
+    takeoff_pause_s: float = 120.0  # Has no effect; only for released programs
     delay_share: float = 0.25  # Has no effect; only for released programs
     # The error of the positions walks from photo to photo. It fades within a minute, but in height over this time, s.
     height_holds_s: float = rule(360.0, off=60.0)
@@ -97,6 +96,8 @@ class AdjustmentOptions:
     other_match_weight: bool = rule(True, off=False)
     # Control points are tested in the map without them. Blunders are left out, and rough points get their own noise.
     control_check: bool = rule(True, off=False)
+    # Each sortie has errors of its own: of its mount, its receiver and its zero of heights.
+    sortie_errors: bool = rule(True, off=False)
 
 
 DEFAULT_OPTIONS = AdjustmentOptions()

@@ -9,7 +9,7 @@ from itertools import compress
 import numpy as np
 from numpy.typing import ArrayLike
 
-from pipeline.geometry._motion import choose_velocities, split_legs
+from pipeline.geometry._motion import choose_velocities, number_sorties
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import DRIFT_HOLDS_S, DRIFT_M, DRIFT_SHARE, LEVER_SIGMA_M, MeasuredPose
@@ -156,7 +156,7 @@ def model_systematic_errors(
     gimbal = np.stack([pose.error_axes for pose in poses])
     body = np.stack([level_axes(pose.rotation) for pose in poses])
     heights_m = _barometric_heights(poses, first_m, options.least_climb_m)
-    takeoff = number_takeoffs(centre_m, time_s, options.takeoff_pause_s)
+    takeoff = number_sorties(poses, centre_m, time_s) * options.sortie_errors
 
     measured = np.broadcast_to(measured, (len(poses), 6))
     common = _median_of_measured(np.array([[*at.common.gimbal_rad, *at.receiver_sigma_m] for at in poses]), measured)
@@ -253,19 +253,6 @@ def level_axes(rotation: Floats) -> Floats:
     length = float(np.linalg.norm(right))
     right = right / length if length > _NONE else np.array([1.0, 0.0, 0.0])
     return np.stack([np.cross([0.0, 0.0, 1.0], right), right, [0.0, 0.0, -1.0]], axis=1)
-
-
-def number_takeoffs(centre_m: Floats, time_s: Floats, longest_pause_s: float) -> Ints:
-    """(n,) the take-off of each frame: a new one after a long pause, and for a drone that flies at the same time."""
-    takeoff, ends_s = np.zeros(len(time_s), np.int64), list[float]()
-    known = np.flatnonzero(np.isfinite(time_s))
-    order = known[np.argsort(time_s[known], kind="stable")]
-    for rows in (order[leg] for leg in split_legs(time_s[order], centre_m[order])):
-        pause_s = time_s[rows[0]] - np.array(ends_s)
-        continued = np.flatnonzero((pause_s >= 0.0) & (pause_s <= longest_pause_s))
-        takeoff[rows] = number = continued[-1] if len(continued) else len(ends_s)
-        ends_s[number : number + 1] = [time_s[rows[-1]]]
-    return takeoff
 
 
 def _place_knots(time_s: Floats, takeoff: Ints) -> tuple[Floats, Ints, Ints, Floats]:

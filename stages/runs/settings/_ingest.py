@@ -102,6 +102,11 @@ class IngestConfig(SourceConfig):
         description="Whose positions a list or a PPK solution holds; auto: the antenna's in a .pos file, and the "
         "camera's in a list and in the events of a DJI flight",
     )
+    sorties: Literal["auto", "folders"] = Field(
+        "auto",
+        description="Which photos belong to one camera on one take-off; auto: by serial numbers, folders, running "
+        "numbers, times and motion; folders: each folder of photos is one",
+    )
     pose_topic: str | None = Field(
         None, description="Topic of the poses in bags, or of positions and attitudes with a comma; default: the best"
     )
@@ -151,7 +156,8 @@ class IngestConfig(SourceConfig):
     )
     clock_offset_s: float | Literal["auto"] = Field(
         "auto",
-        description="Offset added to the photo times to get UTC, or the time of a bag's poses (s); auto: estimated",
+        description="Offset added to the photo times to get UTC, or the time of a bag's poses (s). The photos "
+        "correct whole seconds by up to 12 s, and leave a number with decimals as it is; auto: estimated",
     )
     flight_id: str | None = Field(
         None, description="Name of the flight in its points; default: from the day and the content of the photos"

@@ -1,0 +1,226 @@
+"""Cards as users bring them home, without pixels: a plain flight, and up to three everyday events."""
+
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+
+import numpy as np
+from scipy.interpolate import PchipInterpolator
+
+from pipeline.geometry.cameras import Camera, LensSigmas
+from pipeline.geometry.rotations import enu_from_cam, ned_from_frd, quaternion_from_rotation
+from pipeline.readers.flight_log import AttitudeStream, ExposureStream, FlightLog, PositionStream, TimeBase
+from pipeline.readers.photos.camera_intrinsics import CameraCalibration
+from pipeline.readers.photos.dji_tags import PhotoAttitude, PhotoPosition
+from pipeline.readers.photos.photo_records import PhotoRecord
+from tests.support.scenes.logged_strip import BEGIN, BEGIN_NS, HOME, NS, ns
+
+EVENTS = (
+    "second drone", "second camera", "second battery", "clock set", "clock restarts", "counter wraps", "copies",
+    "stale tags", "lost photos", "stub of a log", "log of another day", "timer", "one folder",
+)  # fmt: skip
+KINDS = ("bare", "bare", "tagged", "dji")
+"""A camera on an autopilot, without or with a receiver of its own; and a drone that tags its photos, without a log."""
+LENS = CameraCalibration(
+    Camera("pinhole", 4000, 3000, 2800.0, 2800.0, 1999.5, 1499.5), "EXIF", LensSigmas(0.04, 0, 40, 120, 0)
+)
+HEIGHT_M = 60.0
+_NEVER_SET = datetime(2000, 1, 1, tzinfo=UTC)
+
+
+@dataclass(frozen=True)
+class Exposure:
+    """The truth of a file. Its copies have the same one."""
+
+    sortie: tuple
+    time_s: float  # since BEGIN
+    centre_m: np.ndarray
+    rotation: np.ndarray
+
+
+@dataclass(frozen=True)
+class _Flight:
+    start_s: float  # of the log, since BEGIN
+    exposure_s: np.ndarray  # since that start
+    end_s: float
+    path: PchipInterpolator  # east, north, up, and yaw in radians
+
+    @classmethod
+    def draw(cls, rng, start_s, east_m, *, by_timer):
+        """Some strips, at a speed that the wind changes."""
+        speed, wind, step_m = rng.uniform(4.0, 9.0), rng.uniform(0.0, 0.15), rng.uniform(12.0, 22.0)
+        per_strip = rng.integers(6, 13)
+        time_s = rng.uniform(30.0, 60.0)
+        keys = [(0.0, east_m, -20.0, 0.0, 0.0), (20.0, east_m, -20.0, HEIGHT_M, 0.0)]
+        for strip in range(rng.integers(2, 5)):
+            for k in range(per_strip)[:: (-1) ** strip]:
+                keys.append((time_s, east_m + 25.0 * strip, step_m * k, HEIGHT_M, np.pi * (strip % 2)))
+                time_s += step_m / (speed * (1.0 + wind * (-1) ** strip)) + rng.normal(0.0, 0.05)
+            time_s += rng.uniform(3.0, 9.0)
+        exposure_s = np.array([key[0] for key in keys[2:]])
+        if by_timer:
+            exposure_s = np.arange(exposure_s[0], exposure_s[-1], float(np.ceil(step_m / speed)))
+        yaw_rad = keys[-1][4]
+        keys += [(time_s + 25.0, east_m, -20.0, HEIGHT_M, yaw_rad), (time_s + 50.0, east_m, -20.0, 0.0, yaw_rad)]
+        keys = np.array(keys)
+        return cls(start_s, exposure_s, keys[-1, 0], PchipInterpolator(keys[:, 0], keys[:, 1:]))
+
+    def record(self, name, *, has_events, end_s=None):
+        time_s = np.arange(0.0, end_s or self.end_s, 0.2)
+        *centre_m, yaw_rad = self.path(time_s).T
+        latitude, longitude, height_m = HOME.geodetic_from_enu(np.column_stack(centre_m))
+        n = len(time_s)
+        flags = np.zeros(n, np.int64)
+        positions = PositionStream(
+            "POS", ns(time_s), latitude, longitude, height_m, height_m - 48.0, centre_m[2], np.full(n, np.nan),
+            np.full(n, 0.9), np.full(n, 1.5), flags, fused=True,
+        )  # fmt: skip
+        q_wxyz = quaternion_from_rotation(ned_from_frd(yaw_rad, 0.0 * yaw_rad, 0.0 * yaw_rad))
+        triggers_s = self.exposure_s[self.exposure_s < time_s[-1]] if has_events else []
+        events = ExposureStream("CAM", ns(triggers_s), np.arange(len(triggers_s)), feedback=False, sigma_s=0.05)
+        exposures = (events,) if len(triggers_s) else ()
+        attitudes = AttitudeStream("ATT", ns(time_s), q_wxyz, "vehicle", "ned", flags)
+        anchors_ns = ns(time_s[[0, -1]])
+        base = TimeBase("boot", anchors_ns, BEGIN_NS + round(self.start_s * NS) + anchors_ns, source="GPS")
+        return FlightLog(
+            name, "test log", {}, base, positions=(positions,), attitudes=(attitudes,), exposures=exposures
+        )
+
+
+@dataclass
+class Card:
+    """Photos and logs, and the truth of each file by its location."""
+
+    kind: str
+    events: list
+    photos: list = field(default_factory=list)
+    logs: list = field(default_factory=list)
+    right_logs: list = field(default_factory=list)  # those of its flights
+    truth: dict = field(default_factory=dict)
+
+    @classmethod
+    def draw(cls, seed):
+        rng = np.random.default_rng([seed, 147])
+        events = rng.choice(EVENTS, rng.choice(4, p=(0.05, 0.3, 0.35, 0.3)), replace=False).tolist()
+        card = cls(rng.choice(KINDS).item(), events)
+        has_serials = rng.random() < 0.5
+        zone_s = 3600.0 * rng.integers(-8, 10)
+        for drone in range(1 + ("second drone" in events)):
+            flights = card._fly(rng, drone)
+            for camera in range(1 + ("second camera" in events and card.kind != "dji" and not drone)):
+                card._photograph(rng, flights, f"{'ab'[drone]}{camera}", zone_s, has_serial=has_serials)
+        if card.kind != "dji":
+            card._add_logs(rng)
+        if "copies" in events:
+            card._add_copies(rng)
+        card.photos.sort(key=lambda photo: photo.location)
+        return card
+
+    def _fly(self, rng, drone):
+        by_timer = "timer" in self.events
+        flights = [_Flight.draw(rng, rng.uniform(0.0, 30.0), 150.0 * drone, by_timer=by_timer)]
+        if {"second battery", "clock restarts"} & set(self.events):
+            start_s = flights[0].start_s + flights[0].end_s + rng.uniform(60.0, 900.0)
+            flights.append(_Flight.draw(rng, start_s, 150.0 * drone + 60.0, by_timer=by_timer))
+        if self.kind != "dji":
+            names = (f"{drone}{number}.BIN" for number in range(len(flights)))
+            self.right_logs += [
+                one.record(name, has_events=not by_timer) for one, name in zip(flights, names, strict=True)
+            ]
+        return flights
+
+    def _set_clock(self, rng, times_s, flight_of, zone_s):
+        """What the clock of a camera shows, in whole seconds. That of a timer was set before the flight."""
+        off_s = rng.uniform(-9.0, 9.0) if "timer" in self.events or self.kind == "dji" else rng.uniform(-200.0, 200.0)
+        shown_s = times_s + zone_s + off_s
+        # Nothing but events would tell the offset of a clock that is far off.
+        can_be_found = "timer" not in self.events or self.kind != "bare"
+        if "clock restarts" in self.events and can_be_found:
+            for number in range(flight_of.max() + 1):
+                own = flight_of == number
+                shown_s[own] = (
+                    (_NEVER_SET - BEGIN).total_seconds() + times_s[own] - times_s[own][0] + rng.uniform(20.0, 90.0)
+                )
+        elif "clock set" in self.events and can_be_found:
+            step_s = rng.choice((-1.0, 1.0)) * rng.choice((rng.uniform(8.0, 100.0), 3600.0))
+            is_between = flight_of.any() and rng.random() < 0.5
+            shown_s[np.argmax(flight_of) if is_between else rng.integers(4, len(times_s) - 4) :] += step_s
+        return [BEGIN + timedelta(seconds=float(np.floor(one))) for one in shown_s]
+
+    def _photograph(self, rng, flights, body, zone_s, *, has_serial):
+        flight_of = np.concatenate([np.full(len(one.exposure_s), k) for k, one in enumerate(flights)])
+        times_s = np.concatenate([one.start_s + one.exposure_s for one in flights])
+        poses = np.vstack([one.path(one.exposure_s) for one in flights])
+        shown = self._set_clock(rng, times_s, flight_of, zone_s)
+        first = (
+            9999 - rng.integers(3, len(times_s) - 3)
+            if "counter wraps" in self.events
+            else rng.choice((1, rng.integers(9000)))
+        )
+        is_kept = np.ones(len(times_s), bool)
+        if "lost photos" in self.events:
+            is_kept = rng.random(len(times_s)) > rng.uniform(0.05, 0.25)
+        stale_until = rng.choice((len(times_s), rng.integers(5, 12))) if "stale tags" in self.events else 0
+        stale_m = np.append(rng.normal(0.0, rng.choice((100.0, 5000.0)), 2), 0.0)
+        for k in np.flatnonzero(is_kept):
+            wraps, number = divmod(first + k - 1, 9999)
+            folder = "card" if "one folder" in self.events else f"card/{body}/{100 + wraps}MEDIA"
+            name = f"DSC{number + 1:05}"
+            while f"{folder}/{name}.JPG" in self.truth:
+                name += " (1)"
+            rotation = enu_from_cam(poses[k, 3], -np.pi / 2, 0.0)
+            truth = Exposure((body, flight_of[k]), times_s[k], poses[k, :3], rotation)
+            photo = PhotoRecord(
+                f"{folder}/{name}.JPG", name, f"{body}-{k}", 4000, 3000, "A", "B", shown[k], "exif (zone unknown)",
+                camera=LENS, pose_problem="no GPS position", serial=body * has_serial,
+            )  # fmt: skip
+            if self.kind == "dji":
+                attitude = PhotoAttitude(np.degrees(poses[k, 3]), -90.0, 0.0, "xmp gimbal")
+                photo = replace(
+                    _tag(photo, rng.normal(truth.centre_m, 0.2)),
+                    attitude=attitude,
+                    relative_m=HEIGHT_M,
+                    pose_problem="",
+                )
+            elif k < stale_until:
+                photo = _tag(photo, stale_m)
+            elif self.kind == "tagged":
+                photo = _tag(photo, rng.normal(truth.centre_m, 0.7))
+            self.photos.append(photo)
+            self.truth[photo.location] = truth
+
+    def _add_logs(self, rng):
+        self.logs = list(self.right_logs)
+        if "stub of a log" in self.events:
+            # The autopilot was switched on before the flight, and may have taken test shots.
+            stub = _Flight.draw(rng, -rng.uniform(40.0, 600.0), 0.0, by_timer=False)
+            stub = replace(stub, exposure_s=np.sort(rng.uniform(1.0, 9.0, rng.integers(5))))
+            self.logs.append(stub.record("stub.BIN", has_events=True, end_s=10.0))
+        if "log of another day" in self.events:
+            other = _Flight.draw(rng, -86_400.0 * rng.integers(1, 30) + rng.normal(0.0, 3000.0), 0.0, by_timer=False)
+            is_instead = rng.random() < 0.1
+            self.logs = [
+                *self.logs * (not is_instead),
+                other.record("other.BIN", has_events="timer" not in self.events),
+            ]
+
+    def _add_copies(self, rng):
+        """A backup of the same files, or what a ground station has tagged."""
+        is_backup = rng.random() < 0.3
+        for photo in self.photos[: rng.choice((len(self.photos), 5))]:
+            folder = photo.location.rpartition("/")[0]
+            truth = self.truth[photo.location]
+            copy = replace(photo, location=f"{folder}/backup/{photo.frame_id}.JPG")
+            if not is_backup:
+                name = f"{photo.frame_id}_geotag"
+                tagged = _tag(photo, rng.normal(truth.centre_m, 0.2))
+                copy = replace(
+                    tagged, location=f"{folder}/geotagged/{name}.JPG", frame_id=name, sha256=f"{photo.sha256}-tagged"
+                )
+            self.photos.append(copy)
+            self.truth[copy.location] = truth
+
+
+def _tag(photo, centre_m):
+    latitude, longitude, height_m = map(float, HOME.geodetic_from_enu(centre_m))
+    position = PhotoPosition(latitude, longitude, "exif position")
+    return replace(photo, position=position, absolute_m=height_m - 48.0, pose_problem="no attitude")

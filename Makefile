@@ -27,7 +27,7 @@ unexport PYTHONDONTWRITEBYTECODE
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-speed bench-jobs bench-tiles bench-terrain bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
+.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-speed bench-jobs bench-tiles bench-terrain bench-poses bench-logs bench-cards bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -55,6 +55,7 @@ help:
 	@echo "make bench-terrain           the same flights against terrain models, also with planted errors"
 	@echo "make bench-poses             refine a simulated flight of thousands of photos: time, memory and errors"
 	@echo "make bench-logs              compare all log formats"
+	@echo "make bench-cards             georeference 1,000 untidy cards: each photo needs its true exposure or a warning"
 	@echo "make bench-careless          test 13 careless inputs: each needs the right depths or an error"
 	@echo "make bench-limits            try large inputs, below and beyond each limit"
 	@echo "make bench-flights           map the public flights, with COLMAP beside them (FLIGHTS='weedon kitti' for some)"
@@ -251,6 +252,10 @@ bench-accuracy: $(READY)
 bench-autopilots: $(READY)
 	$(call claim,runs/autopilots)
 	$(BIN)/python -m benchmarks.simulated.autopilot_sigmas "$${OUT:-runs/autopilots}" --jobs $(JOBS) $(OPTIONS)
+
+# Takes about a quarter of an hour on one core.
+bench-cards: $(READY)
+	$(BIN)/python -m benchmarks.simulated.untidy_cards --jobs $(JOBS) $(OPTIONS)
 
 # Takes about an hour and a half.
 bench-chain: $(READY)

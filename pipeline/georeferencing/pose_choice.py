@@ -54,7 +54,7 @@ def choose_poses(
         offers.append([carry_to_camera(photo, one, every, positions_of) for one in every])
     times = [min(some, key=lambda one: one.time_sigma_s) for some in offers]
     positions = _find_best(photos, offers, _rank_position)
-    datums = Counter(map(_find_datum, photos, positions))
+    datums = Counter(_find_datum(one, at) for one, at in zip(photos, positions, strict=True) if not one.image_problem)
     if len(datums.keys() - {""}) > 1:
         # A photo whose height has another datum than those of the run would lose its position.
         usual = max(datums.keys() - {""}, key=lambda datum: (datums[datum], datum))

@@ -30,6 +30,7 @@ class LensChange:
     camera_id: str
     lenses: Mapping[str, CameraCalibration] = field(default_factory=dict)  # New or replaced, by camera_id
     camera_ids: Mapping[str, str] = field(default_factory=dict)  # Of the frames that get one of the new lenses
+    final_sigma: float = 0.0  # Least one of the focal length, as a share. In the orientation it would pass for a guess
 
     def describe(self) -> str:
         """A short phrase for what is overruled; empty if other messages name it."""
@@ -67,6 +68,15 @@ def apply_lens_changes(log: LoggedFlight, changes: Iterable[LensChange]) -> Logg
         else:
             frames.append(replace(frame, camera_id=camera_ids.get(frame.frame_id, frame.camera_id)))
     return replace(log, frames=frames, lenses=lenses)
+
+
+def widen_focal_sigmas(log: LoggedFlight, changes: Iterable[LensChange]) -> LoggedFlight:
+    """The oriented flight with the `final_sigma` of each camera's last change."""
+    lenses = dict(log.lenses)
+    for camera_id, sigma in {change.camera_id: change.final_sigma for change in changes}.items():
+        if (lens := lenses.get(camera_id)) and sigma > lens.sigmas.focal:
+            lenses[camera_id] = replace(lens, sigmas=replace(lens.sigmas, focal=sigma))
+    return replace(log, lenses=lenses)
 
 
 def with_focal_length(lens: CameraCalibration, focal_px: float, sigma: float, source: str) -> CameraCalibration:

@@ -28,6 +28,8 @@ _FOUND_SIGMA = 0.1
 _SURPRISING_HEIGHT = 2.0
 # Sigma of the height of a take-off point above the mapped ground: it may be on a rim, a roof, or in a valley.
 _RELIEF_M = 12.0
+# Sigma of the focal lengths of all usual lenses, as a share.
+_USUAL_LENSES = 0.5
 # Focal lengths over the longer side of the image: 14 and 290 mm on 35 mm film, and a fisheye of 180 degrees.
 _SHORTEST_FOCAL, _LONGEST_FOCAL, _SHORTEST_FISHEYE = 0.4, 8.0, 0.25
 # The corner of a fisheye is at least this many focal lengths from the centre.
@@ -208,7 +210,8 @@ def _check_focal_length(lens: _OrientedLens, scale: KnownScale, options: Orienta
         sigma = _find_takeoff_sigma(lens)
         factor = options.doubtful_focal_factor ** (sigma / DOUBTFUL_FOCAL_SIGMA)
         if is_guess or (lens.follows_height and _differ(focal_px, given_px, factor)):
-            return _replace_focal_length(lens, focal_px, sigma, "the height above take-off")
+            change = _replace_focal_length(lens, focal_px, DOUBTFUL_FOCAL_SIGMA, "the height above take-off")
+            return replace(change, final_sigma=sigma)
     # From straight above, the guess scales the depths, and leaves the plan as it is.
     keeps_plan = lens.is_nadir and all(frame.has_position for frame in lens.frames)
     return LensChange(LensFinding.OPEN_FOCAL, lens.camera_id) if is_guess and not keeps_plan else None
@@ -221,10 +224,10 @@ def _is_possible(camera: Camera, focal_px: float) -> bool:
 
 
 def _find_takeoff_sigma(lens: _OrientedLens) -> float:
-    """Of a focal length from the height above take-off, as a share. The range of usual lenses limits it."""
+    """Of a focal length from the height above take-off, as a share."""
     heights_m = [frame.above_takeoff_m for frame in lens.frames if (frame.above_takeoff_m or 0.0) > 0.0]
-    of_height = np.hypot(DOUBTFUL_FOCAL_SIGMA, _RELIEF_M / np.median(np.array(heights_m, np.float64)))
-    return max(DOUBTFUL_FOCAL_SIGMA, float((of_height**-2.0 + GUESSED_FOCAL_SIGMA**-2.0) ** -0.5))
+    share = _RELIEF_M / np.median(np.array(heights_m, np.float64))
+    return float(np.clip(share, DOUBTFUL_FOCAL_SIGMA, _USUAL_LENSES))
 
 
 def _replace_focal_length(lens: _OrientedLens, focal_px: float, sigma: float, source: str) -> LensChange:

@@ -16,6 +16,7 @@ from pipeline.georeferencing.ingest_tables import IngestTables, clock_row, selec
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos
 from pipeline.orientation._band_choice import describe_failed_band, find_spare_band, is_clearly_better, rate_orientation
 from pipeline.orientation._frame_corrections import LogChanges, compare_with_log
+from pipeline.orientation._lens_changes import widen_focal_sigmas
 from pipeline.orientation._lens_revision import LENS_ROUNDS, OrientedFlight, reconstruct, revise_lenses
 from pipeline.orientation.log_checks import check_positions
 from pipeline.orientation.oriented_tables import OrientedTables, tabulate_orientation
@@ -60,6 +61,7 @@ def _reconstruct(log: GeoreferencedFlight) -> OrientedFlight:
     for _ in range(LENS_ROUNDS):
         scale = read_known_scale(job.inputs.site, model, log.facts, job.options.geoid)
         model = revise_lenses(model, scale)
+    model = replace(model, log=widen_focal_sigmas(model.log, model.lens_changes))
     check_positions(model.found, model.log.position_source, model.options)
     return model
 

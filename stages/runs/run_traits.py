@@ -15,6 +15,7 @@ from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
 from pipeline.geodesy.enu import SEMI_MAJOR_M
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, TAKEOFF
+from pipeline.geometry._paths import guess_sorties
 
 _EARLIER_RANGE_M = 100.0
 _BATTERY_CHANGE = np.timedelta64(120, "s")
@@ -78,6 +79,19 @@ class RunTraits:
         with suppress(InputError):
             times = read_table(self._folder.output_path("frames"), "frames")["time"].drop_null().to_numpy()
             return bool(np.any(np.diff(np.sort(times)) > _BATTERY_CHANGE))
+        return True
+
+    def has_overlapping_sorties(self) -> bool:
+        """The times and positions of the photos show cameras that were in the air together."""
+        if self._folder is None:
+            return True
+        with suppress(InputError):
+            frames = read_table(self._folder.output_path("frames"), "frames")
+            frames = frames.select(["time", "east_m", "north_m", "up_m"]).drop_null().sort_by("time")
+            time_s = frames["time"].cast("int64").to_numpy() / 1e9
+            centre_m = np.column_stack([frames[name].to_numpy() for name in ("east_m", "north_m", "up_m")])
+            # In order of time, the numbers of sorties that follow each other only rise.
+            return bool(np.any(np.diff(guess_sorties(time_s, centre_m)) < 0))
         return True
 
     def states_egm96(self) -> bool:

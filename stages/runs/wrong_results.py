@@ -91,6 +91,11 @@ WRONG_HEIGHTS = WrongResult(
 
 WRONG_RESULTS = (
     WrongResult(
+        "of two equal drones or cameras that flew at the same time",
+        "**They shared one zero of the heights.** A map could be `good` with six times its stated error",
+        "unreleased", "ingest", RunTraits.has_overlapping_sorties,
+    ),
+    WrongResult(
         "with checkpoints that are far off",
         "**These did not count,** so that a map could pass `[accept]` and get an ASPRS class",
         "unreleased", "refine", RunTraits.has_far_checkpoints, is_sure=True,

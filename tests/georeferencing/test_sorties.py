@@ -12,12 +12,14 @@ from pipeline.georeferencing._logged_flight import LoggedFlight
 from pipeline.georeferencing._sorties import find_sorties
 from pipeline.georeferencing.exposure_marks import MarkAssignment
 from pipeline.georeferencing.photo_poses import georeference
+from pipeline.inspection import describe
 from pipeline.readers.photos.dji_tags import PhotoPosition
 from pipeline.readers.photos.photo_records import PhotoRecord
 from pipeline.refinement.flight.lens_calibration import LensCalibration
+from tests.support.ingesting import flight, ingest
 from tests.support.scenes.logged_strip import BEGIN, HOME
 from tests.support.scenes.untidy_cards import LENS, Card
-from tests.support.truth.card_outcomes import judge_card
+from tests.support.truth.card_outcomes import georeference_card, judge_card
 
 COUNT = 24
 
@@ -98,9 +100,9 @@ def test_each_camera_and_takeoff_has_a_sortie_and_each_camera_a_lens(case):
     located = locate_photos(records, MarkAssignment({}, {}), root="", height_datum="auto", geoid=None)
     assert len(located.lenses) == 2 - is_one_camera
     if one[0].position:
-        flight = LoggedFlight(located.frames, located.lenses).to_flight()
-        assert len(LensCalibration.from_flight(flight).cameras) == 2 - is_one_camera
-        assert [pose.sortie for pose in flight.logged_poses.values()] == [1] * COUNT + [2] * COUNT
+        log = LoggedFlight(located.frames, located.lenses).to_flight()
+        assert len(LensCalibration.from_flight(log).cameras) == 2 - is_one_camera
+        assert [pose.sortie for pose in log.logged_poses.values()] == [1] * COUNT + [2] * COUNT
 
 
 @pytest.mark.parametrize(("case", "count"), [("two folders of a card", 2), ("sorted into folders by turns", 2)])
@@ -114,6 +116,34 @@ def test_an_earlier_run_gets_its_sorties_from_times_and_positions(later_s, east_
     time_s = 3.0 * np.arange(COUNT)
     found = guess_sorties(np.append(time_s, time_s + later_s), np.vstack([list_places(), list_places(east_m)]))
     assert found.tolist() == [0] * COUNT + [1] * COUNT
+
+
+@pytest.mark.slow
+def test_the_user_sees_the_sorties_and_can_overrule_them(tmp_path):
+    for folder, serial in (("a", "A1"), ("b", "B2")):
+        flight(tmp_path / folder, xA431=serial, x9291=str(ord(folder)))
+    described = describe(str(tmp_path))[0]["sorties"]
+    assert [(one["serial"], one["first"]) for one in described] == [("A1", "a/DJI_0001.JPG"), ("B2", "b/DJI_0001.JPG")]
+    found = ingest(tmp_path)
+    assert found.known["sorties"] == described
+    assert {(row["image"][0], row["sortie"]) for row in found.rows("frames")} == {("a", 1), ("b", 2)}
+    assert len(found.rows("cameras")) == 2
+    (tmp_path / "a/more").mkdir()
+    (tmp_path / "a/DJI_0003.JPG").rename(tmp_path / "a/more/DJI_0003.JPG")
+    assert len(ingest(tmp_path).known["sorties"]) == 2
+    assert len(ingest(tmp_path, sorties="folders").known["sorties"]) == 3
+
+
+@pytest.mark.parametrize(("typed_s", "is_exact"), [(None, False), (6.0, False), (-9.0, False), (1.5, True)])
+def test_the_photos_refine_a_rough_offset_and_leave_an_exact_one(typed_s, is_exact):
+    card = Card.draw(0, kind="bare", events=["timer"])
+    true_s = np.mean([card.truth[one.location].time_s - (one.time - BEGIN).total_seconds() for one in card.photos])
+    stated_s = None if typed_s is None else round(true_s) + typed_s
+    (clock,) = georeference_card(card, card.logs, stated_s).georeferenced.clocks
+    if is_exact:
+        assert clock["offset_s"] == pytest.approx(stated_s)
+    else:
+        assert clock["offset_s"] == pytest.approx(true_s, abs=0.6)
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.geometry.rotations import enu_from_cam
 from pipeline.georeferencing._logged_flight import Frame, LoggedFlight
-from pipeline.orientation._lens_changes import apply_lens_changes
+from pipeline.orientation._lens_changes import apply_lens_changes, widen_focal_sigmas
 from pipeline.orientation.lens_checks import KnownScale, check_lenses, describe_surprising_heights
 from pipeline.orientation.model import Orientation
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration
@@ -61,3 +61,24 @@ def test_height_above_takeoff(sigma: float, depth_m: float, focal_px: float, war
 def test_only_photos_that_really_tilt_give_a_focal_length(pitches_deg: tuple[float, float], focal_px: float) -> None:
     changes = check_lenses(tagged(0.04), oriented(180.0, pitches_deg, 900.0), KnownScale())
     assert apply_lens_changes(tagged(0.04), changes).lenses["one"].camera.fx == focal_px
+
+
+def derive_lens(above_takeoff_m: float, depth_m: float) -> CameraCalibration:
+    guessed = tagged(0.5)
+    frames = [replace(frame, above_takeoff_m=above_takeoff_m, centre_m=np.zeros(3)) for frame in guessed.frames]
+    log = replace(guessed, frames=frames)
+    changes = check_lenses(log, oriented(depth_m), KnownScale())
+    return widen_focal_sigmas(apply_lens_changes(log, changes), changes).lenses["one"]
+
+
+@pytest.mark.parametrize("above_ground_m", [30.0, 60.0, 120.0])
+@pytest.mark.parametrize("takeoff_m", [-15.0, 0.0, 15.0])
+def test_the_sigma_allows_for_a_takeoff_on_a_rim_or_in_a_valley(above_ground_m: float, takeoff_m: float) -> None:
+    true_px = 700.0
+    lens = derive_lens(above_ground_m - takeoff_m, above_ground_m * LENS.fx / true_px)
+    assert abs(np.log(lens.camera.fx / true_px)) < 2.0 * lens.sigmas.focal <= 1.0
+
+
+@pytest.mark.parametrize("above_takeoff_m", [3.0, 900.0])
+def test_a_height_that_no_lens_fits_leaves_the_guess(above_takeoff_m: float) -> None:
+    assert derive_lens(above_takeoff_m, 60.0) == tagged(0.5).lenses["one"]

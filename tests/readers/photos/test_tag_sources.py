@@ -94,6 +94,49 @@ def test_each_fact_comes_whole_from_the_first_source_that_has_it(tmp_path):
     assert "the position in a.xmp is not used, because the photo has another one" in photo.notes
 
 
+@pytest.mark.parametrize("in_sidecar", [False, True])
+def test_a_position_beats_the_zeros_of_a_camera_without_a_fix(tmp_path, in_sidecar):
+    exif = Image.Exif()
+    exif[ExifTags.IFD.GPSInfo] = {1: "N", 2: (0.0, 0.0, 0.0), 3: "E", 4: (0.0, 0.0, 0.0), 6: 0.0}
+    file = save(tmp_path / "a.jpg", None if in_sidecar else STANDARD, exif=exif)
+    if in_sidecar:
+        (tmp_path / "a.xmp").write_text(write_xmp(STANDARD))
+    photo = read_photo(file)
+    assert place(photo) == pytest.approx((-27.51, -82.61, -77.7))
+    assert not any("is not used" in note for note in photo.notes)
+
+
+def test_a_second_xmp_file_gives_what_the_first_lacks(tmp_path):
+    (tmp_path / "a.jpg.xmp").write_text(write_xmp({"tiff:Model": "first"}))
+    (tmp_path / "a.xmp").write_text(write_xmp(STANDARD))
+    photo = read_photo(save(tmp_path / "a.jpg"))
+    assert (photo.model, *place(photo)) == pytest.approx(("first", -27.51, -82.61, -77.7))
+
+
+def test_another_height_in_an_xmp_file_is_named(tmp_path):
+    (tmp_path / "a.xmp").write_text(write_xmp(STANDARD | {"exif:GPSAltitude": "30/1"}))
+    photo = read_photo(save(tmp_path / "a.jpg", STANDARD))
+    assert photo.absolute_m == pytest.approx(-77.7)
+    assert "the height in a.xmp is not used, because the photo has another one" in photo.notes
+
+
+@pytest.mark.parametrize(("reference", "altitude_m"), [(0, 20.0), (1, -20.0), (2, 20.0), (3, -20.0)])
+def test_both_negative_references_of_an_altitude(tmp_path, reference, altitude_m):
+    exif = Image.Exif()
+    gps = {1: "N", 2: (1.0, 30.0, 0.0), 3: "E", 4: (2.0, 0.0, 0.0), 5: bytes([reference]), 6: 20.0}
+    exif[ExifTags.IFD.GPSInfo] = gps
+    in_xmp = STANDARD | {"exif:GPSAltitude": "20/1", "exif:GPSAltitudeRef": str(reference)}
+    for file in (save(tmp_path / "a.jpg", exif=exif), save(tmp_path / "b.jpg", in_xmp)):
+        assert read_photo(file).absolute_m == altitude_m
+
+
+@pytest.mark.parametrize(("in_exif", "serial"), [("0A7", "A7"), ("0000", "of the drone"), ("", "of the drone")])
+def test_the_serial_number_of_a_camera(tmp_path, in_exif, serial):
+    exif = Image.Exif()
+    exif[ExifTags.IFD.Exif] = {ExifTags.Base.BodySerialNumber: in_exif}
+    assert read_photo(save(tmp_path / "a.jpg", {"dji:DroneSerialNumber": "of the drone"}, exif=exif)).serial == serial
+
+
 def test_the_camera_s_packet_within_exif_counts_beside_that_of_an_editor(tmp_path):
     exif = Image.Exif()
     exif[700] = write_xmp({"dji:RelativeAltitude": "+100.0"}).encode()

@@ -7,6 +7,7 @@ import tarfile
 from itertools import pairwise
 from pathlib import Path
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -145,6 +146,19 @@ def test_the_tables_rule_out_cameras_and_headings_unless_they_are_lost(archives)
     for name in ("frames", "cameras"):
         (run / f"{name}.parquet").unlink()
     assert (advise(run)["answer"], list_maps(run) > {camera, heading}) == ("maybe", True)
+
+
+@pytest.mark.parametrize(("later_s", "is_concerned"), [(1, True), (400, False)])
+def test_the_frames_tell_two_drones_at_once_from_two_batteries(archives, later_s, is_concerned):
+    run = archives / "4958b4a"
+    step, drone = np.divmod(np.arange(24), 2)
+    frames = pq.read_table(run / "frames.parquet").take([0] * 24)
+    columns = {"time": (3 * step + later_s * drone) * 10**9, "east_m": 200.0 * drone, "north_m": 15.0 * step}
+    for name, values in columns.items():
+        field = frames.schema.field(name)
+        frames = frames.set_column(frames.schema.get_field_index(name), field, pa.array(values, field.type))
+    pq.write_table(frames, run / "frames.parquet")
+    assert any("two equal drones" in maps for maps in list_maps(run)) == is_concerned
 
 
 def test_the_oldest_stage_dates_a_run(small_run, tmp_path):

@@ -98,10 +98,10 @@ class Card:
     truth: dict = field(default_factory=dict)
 
     @classmethod
-    def draw(cls, seed):
+    def draw(cls, seed, kind=None, events=None):
         rng = np.random.default_rng([seed, 147])
-        events = rng.choice(EVENTS, rng.choice(4, p=(0.05, 0.3, 0.35, 0.3)), replace=False).tolist()
-        card = cls(rng.choice(KINDS).item(), events)
+        events = events or rng.choice(EVENTS, rng.choice(4, p=(0.05, 0.3, 0.35, 0.3)), replace=False).tolist()
+        card = cls(kind or rng.choice(KINDS).item(), events)
         has_serials = rng.random() < 0.5
         zone_s = 3600.0 * rng.integers(-8, 10)
         for drone in range(1 + ("second drone" in events)):

@@ -46,11 +46,11 @@ class Outcome:
 
 
 def judge_card(card):
-    options = IngestOptions(mount=DOWN, orientation=replace(ALL_RULES, fixed_content=False))
+    offset_s = None
     logs = card.logs
     for hints in range(_MOST_HINTS + 1):
         try:
-            return _compare(card, _georeference(card, logs, options), hints)
+            return _compare(card, georeference_card(card, logs, offset_s), hints)
         except EpiTransferError as error:
             refusal = f"{error.message}: {error.hint}"
         if "log of this flight" in refusal and logs != card.right_logs:
@@ -59,13 +59,14 @@ def judge_card(card):
             # To choose one of two, a user compares the camera's clock with a watch.
             true_s = [card.truth[one.location].time_s - (one.time - BEGIN).total_seconds() for one in card.photos]
             offset_s = min(map(float, filter(None, offered.groups())), key=lambda one: abs(one - np.median(true_s)))
-            options = replace(options, clock_offset_s=offset_s)
         else:
             break
     return Outcome(hints, refusal)
 
 
-def _georeference(card, logs, options):
+def georeference_card(card, logs, offset_s=None):
+    rules = replace(ALL_RULES, fixed_content=False)
+    options = IngestOptions(mount=DOWN, orientation=rules, clock_offset_s="auto" if offset_s is None else offset_s)
     sources = [LogSource(select_streams(log, mount=DOWN)) for log in logs]
     recordings = Recordings(sources, [], card.photos, [], [], [], IngestFacts())
     job = step.IngestJob(IngestInputs(), options, IngestFolders(Path("images"), Path("sweeps")), Work(), recordings)

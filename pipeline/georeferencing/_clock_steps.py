@@ -20,11 +20,14 @@ from pipeline.georeferencing.camera_clock import (
     photo_times,
     read_counter,
 )
+from pipeline.georeferencing.clock_choice import ClockCandidate
 from pipeline.georeferencing.exposure_alignment import FEWEST_MATCHES
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.readers.flight_log import ExposureStream
 from pipeline.readers.photos.photo_records import PhotoRecord
 
+FEWEST_FOR_NEW_CLOCK = 8
+"""So many events are needed to show that a clock was set between two flights."""
 # Two offsets must give this many more photos an event than one does.
 _LEAST_GAIN = 2
 # A clock that is set forward leaves a gap. So many of the longest are tried.
@@ -84,6 +87,22 @@ def find_clock_step(photos: PhotoTimes, logs: Sequence[LogStreams], whole: Clock
             if min(n_events, len(photos.records)) > most and (count := _count_events(photos, streams, cut)) > most:
                 best, most = cut, count
     return best
+
+
+def find_clock_restart(photos: PhotoTimes, logs: Sequence[LogStreams], whole: ClockCandidate) -> int | None:
+    """The same for a clock that has started again with another flight, whose photos then seem to be in this log."""
+    with_event = np.flatnonzero(whole.match.event >= 0)
+    if photos.from_log or photos.from_marks or not len(with_event):
+        return None
+    for cut in (int(with_event[0]), int(with_event[-1]) + 1, *_list_cuts(photos)):
+        side = min((slice(cut), slice(cut, None)), key=lambda side: np.count_nonzero(whole.match.event[side] >= 0))
+        records = photos.records[side]
+        if len(records) < FEWEST_FOR_NEW_CLOCK or not whole.covers[side].any():
+            continue
+        matches = (one for log in logs if log is not whole.streams for one in _match_events(photo_times(records), log))
+        if any(match.anchors == len(records) > 2 * np.count_nonzero(whole.match.event[side] >= 0) for match in matches):
+            return cut
+    return None
 
 
 def _list_cuts(photos: PhotoTimes) -> Iterator[int]:

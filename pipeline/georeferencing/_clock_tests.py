@@ -39,6 +39,10 @@ def refine_clock_offset(pairs: Sequence[PairRays], streams: LogStreams, match: C
     n_steps = round(ROUGH_OFFSET_S / _STEP_S)
     offsets = np.arange(-n_steps, n_steps + 1, dtype=np.float64) * _STEP_S
     errors = np.array([measure_pair_errors(pairs, streams, match, offset) for offset in offsets.tolist()])
+    # The photos of other flights are outside of this log at any offset.
+    errors = errors[:, np.isfinite(errors).any(axis=0)]
+    if errors.shape[1] < _FEWEST_PAIRS:
+        return match
     # Unknown poses count as wrong ones.
     errors = np.nan_to_num(errors, nan=_LARGEST_ERROR_RAD)
     # The errors of the pairs have long tails: their sum is the likelihood of a Laplace distribution.
@@ -54,7 +58,7 @@ def refine_clock_offset(pairs: Sequence[PairRays], streams: LogStreams, match: C
         method=f"{match.method}, corrected by matches between photos",
         offset_s=match.offset_s + offset_s,
         offset_sigma_s=sigma_s,
-        anchors=len(pairs),
+        anchors=errors.shape[1],
         note="",
     )
 

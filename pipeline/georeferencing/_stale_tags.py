@@ -9,7 +9,7 @@ from dataclasses import replace
 from pipeline.readers.photos.photo_records import PhotoRecord
 
 # A receiver that has a fix changes its last digits within so many photos.
-_FEWEST_PHOTOS = 5
+_FEWEST_PHOTOS = 3
 _STALE = "its position tag never changes, so it is not used"
 
 

@@ -45,6 +45,8 @@ _LEAST_SHARE = 0.5
 # that is years off, so more photos must match.
 ANY_ZONE_S = 15.0 * 3600.0
 _FAR_MATCHES = 8
+# Within a year, it was set. A wrong date is then as likely as a wrong log, unless this share of the events has photos.
+_YEAR_S, _WHOLE_SHARE = 365.0 * 86_400.0, 0.9
 # Log-odds of a photo within a log that has no events, as of one with an event; and of one with an exact time.
 COVERED_ODDS, _EXACT_ODDS = float(np.log(LOGGED_ODDS)), 10.0
 # Receivers log at least once per second. The rows of a slower table are those of photos, if nearly all fit.
@@ -455,11 +457,19 @@ def _match_by_events(
             # Most cards have the photos of all events; any part of them is about as likely as another.
             score=fit.score - 2.0 * np.log1p(len(event_s) - fit.matched),
             is_ambiguous=len(fits) > 1,
+            note=_doubt_date(fit.offset_s + between_s, fit.matched / len(event_s)) if far else "",
             lag_sigma_s=np.where(np.where(has, logged.feedback[fit.event], feedback), 0.0, SHUTTER_LAG_SIGMA_S),
         )
         return _average_times(found, predicted_ns, tick_s, events.sigma_s) if are_rough else found
 
     return [describe(fit) for fit in fits if fit.matched]
+
+
+def _doubt_date(offset_s: float, matched_share: float) -> str:
+    """For an offset that no time zone explains; empty if the share of events with a photo is proof enough."""
+    if matched_share >= _WHOLE_SHARE or abs(offset_s) > _YEAR_S:
+        return ""
+    return "its date would then be wrong, and many events have no photo: check that the log is that of this flight"
 
 
 def _average_times(match: ClockMatch, predicted_ns: Nanoseconds, tick_s: float, event_sigma_s: float) -> ClockMatch:

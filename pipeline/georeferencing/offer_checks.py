@@ -25,6 +25,8 @@ from pipeline.readers.photos.photo_records import PhotoRecord
 # Chance does not explain five sigmas in one of many photos.
 _SIGMAS_OF_ONE = 5.0
 _LONGEST_LEVER_ARM_M = 0.7
+# No late tag is so far from its exposure at the speed of a copter.
+_FAR_M = 30.0
 # No receiver and no change of datum explains a larger distance between a list of positions and the tags.
 _OTHER_PLACE_M = 1000.0
 _Offered = list[tuple[PoseChoice, Offer]]
@@ -46,6 +48,17 @@ def check_offers(choices: Sequence[PoseChoice]) -> Iterator[str]:
             texts.append(_describe_lever_arm(used))
         yield from (f"{source}: {text}" for text in texts if text)
     yield from _describe_mixture([choice for choice in choices if choice.position.place])
+
+
+def find_far_tags(choices: Sequence[PoseChoice]) -> list[str]:
+    """The single photos that a log places far from their own tags. Many such photos have a common cause."""
+    apart_m = {
+        choice.photo.location: np.linalg.norm(_subtract_m(choice, choice.offers[0])[:2])
+        for choice in choices
+        if choice.position.log and choice.position.place_timing and choice.photo.position
+    }
+    far = [name for name, length_m in apart_m.items() if length_m > _FAR_M]
+    return far if 2 * len(far) < len(apart_m) else []
 
 
 def _group_by_source(choices: Sequence[PoseChoice]) -> dict[str, _Offered]:

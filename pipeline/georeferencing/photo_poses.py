@@ -13,7 +13,13 @@ import numpy as np
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.geometry.arrays import Floats
-from pipeline.georeferencing._clock_steps import CountedEvent, find_clock_step, predict_offset
+from pipeline.georeferencing._clock_steps import (
+    FEWEST_FOR_NEW_CLOCK,
+    CountedEvent,
+    find_clock_restart,
+    find_clock_step,
+    predict_offset,
+)
 from pipeline.georeferencing._clock_tests import PairRays, can_test_clock, measure_pair_errors, refine_clock_offset
 from pipeline.georeferencing._named_rows import find_rows
 from pipeline.georeferencing._sorties import Sortie, SortieRule, find_sorties, number_photos
@@ -21,6 +27,7 @@ from pipeline.georeferencing._stale_tags import drop_stale_positions
 from pipeline.georeferencing.camera_clock import (
     STAMP_SIGMA_S,
     UTC_TIME_SOURCES,
+    ClockEvidence,
     ClockMatch,
     PhotoTimes,
     expect_offset,
@@ -45,14 +52,17 @@ from pipeline.georeferencing.clock_choice import (
 from pipeline.georeferencing.exposure_marks import apply_mark
 from pipeline.georeferencing.lever_arms import PositionsOf
 from pipeline.georeferencing.log_streams import LogStreams, select_gimbal
-from pipeline.georeferencing.offer_checks import check_offers, check_same_site
+from pipeline.georeferencing.offer_checks import check_offers, check_same_site, find_far_tags
 from pipeline.georeferencing.offers import Offer, offer_mark, offer_rows, offer_track
 from pipeline.georeferencing.pose_choice import PoseChoice, build_record, choose_poses
 from pipeline.readers.photos.mrk import ExposureMark
 from pipeline.readers.photos.photo_records import PhotoRecord
 
-# A camera's clock drifts less between the flights of a card. It may be set anew, but only many photos can show that.
-_SAME_CLOCK_S, _FEWEST_FOR_NEW_CLOCK = 10.0, 8
+# A camera's clock drifts less between the flights of a card.
+_SAME_CLOCK_S = 10.0
+# A share of the photos of one clock.
+_FEW_PHOTOS = 0.25
+_FAR_TAG = "its position tag is far from the log at its time, so it may be of another camera or flight"
 # An offset in whole seconds is right if the photos agree with it within one.
 _RIGHT_OFFSET_S = 1.0
 # A glitch spoils the photos within this time.
@@ -196,7 +206,7 @@ class GeoreferencedPhotos:
             candidates = _drop_other_clocks(known, candidates)
             choice = self._choose_clock(photos, candidates, logs, expect_offset(photos, stated_s, known_s))
             best = choice.chosen[0] if choice.chosen else None
-            if cut := find_clock_step(photos, [best.streams] if best else logs, best.match if best else None):
+            if cut := _find_cut(photos, logs, best):
                 self._assign_around_step(clock, photos, cut)
                 return
             if best is None:
@@ -253,6 +263,9 @@ class GeoreferencedPhotos:
                 self.refusals.setdefault(streams.log.name, found)
             else:
                 candidates += [ClockCandidate(streams, match) for match in found]
+        if known_s is None:
+            refused += [f"{one.log_name}: it fits only a few photos" for one in candidates if _may_be_chance(one)]
+            candidates = [one for one in candidates if not _may_be_chance(one)]
         if candidates or stated_s is not None or known_s is not None:
             return candidates, refused
         for streams in logs:
@@ -425,7 +438,11 @@ def georeference(
     for clock, group in sorted(photos.list_clocks(), key=lambda clock: -len(clock[1])):
         photos.assign_by_clock(clock, group)
     photos.mark_unnamed()
-    photos.notes |= dict.fromkeys(check_offers([one for one in photos.choices if not one.photo.image_problem]))
+    choices = [one for one in photos.choices if not one.photo.image_problem]
+    photos.notes |= dict.fromkeys(check_offers(choices))
+    for name in find_far_tags(choices):
+        record = photos.by_location[name]
+        photos.by_location[name] = replace(record, notes=(*record.notes, _FAR_TAG))
     if positions_of != "auto" and not any(one.is_processed for some in photos.offers.values() for one in some):
         photos.notes["ingest.positions_of is not used: no list and no PPK solution has these photos"] = None
     return photos
@@ -436,12 +453,25 @@ def list_locations(photos: PhotoTimes) -> tuple[str, ...]:
     return tuple(record.location for record in photos.records)
 
 
+def _find_cut(photos: PhotoTimes, logs: Sequence[LogStreams], best: ClockCandidate | None) -> int | None:
+    """The first photo after the clock was set, if it was."""
+    if best is None:
+        return find_clock_step(photos, logs, None)
+    return find_clock_step(photos, [best.streams], best.match) or find_clock_restart(photos, logs, best)
+
+
+def _may_be_chance(one: ClockCandidate) -> bool:
+    """A few test shots on the ground fit some photos of any flight."""
+    is_weak = one.match.evidence is ClockEvidence.EVENTS and one.match.anchors < FEWEST_FOR_NEW_CLOCK
+    return is_weak and bool(np.mean(one.covers) < _FEW_PHOTOS)
+
+
 def _drop_other_clocks(known: ClockCandidate | None, candidates: Sequence[ClockCandidate]) -> list[ClockCandidate]:
     """Leaves out offsets that differ from that of another flight, unless many photos show that the clock was set."""
     same = [one for one in candidates if _keeps_clock(known, one)]
     if any(one.match.anchors for one in same):
         return same
-    return [one for one in candidates if one in same or one.match.anchors >= _FEWEST_FOR_NEW_CLOCK]
+    return [one for one in candidates if one in same or one.match.anchors >= FEWEST_FOR_NEW_CLOCK]
 
 
 def _keeps_clock(known: ClockCandidate | None, found: ClockCandidate) -> bool:

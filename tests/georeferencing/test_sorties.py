@@ -147,8 +147,14 @@ def test_the_photos_refine_a_rough_offset_and_leave_an_exact_one(typed_s, is_exa
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(20, 50))
+@pytest.mark.parametrize("seed", [*range(20, 50), 338, 492, 626, 635, 762])
 def test_no_photo_of_an_untidy_card_is_misplaced_in_silence(seed):
     outcome = judge_card(Card.draw(seed))
     assert (outcome.refusal, outcome.silent) == ("", 0)
     assert outcome.right > 0.75 * outcome.exposures
+
+
+@pytest.mark.slow
+def test_both_batteries_of_a_camera_on_a_timer_get_its_offset():
+    outcome = judge_card(Card.draw(1, kind="bare", events=["timer", "second battery"]))
+    assert (outcome.hints, outcome.right) == (0, outcome.exposures)

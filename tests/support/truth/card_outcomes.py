@@ -99,7 +99,7 @@ def _compare(card, log, hints):
         photo.location
         for name, photos in log.georeferenced.list_clocks()
         for photo in photos
-        if _is_doubted(name, warnings)
+        if _is_doubted(name, photo.frame_id, warnings)
     }
     used = [frame for frame in log.flight.frames if frame.usable]
     counts = Counter(id(card.truth[frame.image]) for frame in used)
@@ -121,8 +121,8 @@ def _compare(card, log, hints):
     return Outcome(hints, "", exposures, **verdicts, blended=blended, spare_sorties=max(len(true_sorties) - n_true, 0))
 
 
-def _is_doubted(clock, warnings):
-    """A doubt about a clock names all its photos."""
-    return any(
-        text.startswith(f"the clock of the {clock.replace('photos', 'camera', 1)} is taken") for text in warnings
-    )
+def _is_doubted(clock, name, warnings):
+    """A doubt about a clock names all its photos, or those from one to another."""
+    owner = re.escape(clock.replace("photos", "camera", 1))
+    doubts = (re.match(rf"the clock of the {owner}(?: \((.+?) to (.+?)\))? is taken", text) for text in warnings)
+    return any(not doubt[1] or doubt[1] <= name <= doubt[2] for doubt in doubts if doubt)

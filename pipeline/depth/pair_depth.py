@@ -9,10 +9,11 @@ import cv2
 import numpy as np
 from numpy.typing import ArrayLike
 
+from pipeline.depth._own_side import measure_off_side
 from pipeline.depth.estimation import DepthLimits, estimate_depths
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.flight import Flight, FramePair
-from pipeline.geometry.arrays import Bytes, Floats
+from pipeline.geometry.arrays import Bools, Bytes, Floats
 from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas
 from pipeline.geometry.epipolar import EpipolarTolerance
 from pipeline.geometry.matches import Matches, MatchRays, SeenLens, lens_effects
@@ -45,7 +46,9 @@ _FEWEST_DEPTHS, _SMALLEST_SIDE_PX = 15, 64
 # Smallest range of a point, and the first guess for the scene, in baselines.
 _NEAREST, _USUAL = 0.25, 6.0
 # With depths for a larger share of the corners, the guess was good enough.
-_ENOUGH_SHARE = 0.25
+_ENOUGH_SHARE = 0.1
+# A confirmed depth is at most this share from a plane through most of its neighbours.
+_OFF_SIDE = 0.03
 # Exact poses get this sigma, m or rad, so that covariances can be inverted.
 _LEAST_SIGMA = 1e-5
 _EXACT_LENS = LensSigmas(0.0, 0.0, 0.0, 0.0, 0.0)
@@ -59,6 +62,13 @@ class PairDepths(NamedTuple):
     pixels: Floats  # (n, 2) column and row in the image as given
     depth_m: Floats  # (n,) along the optical axis
     sigma_m: Floats  # (n,) from the errors of the matches, of both poses and of the lens
+
+    @property
+    def is_confirmed(self) -> Bools:
+        """(n,) whether a depth forms a plane with most of its neighbours. Most wrong ones do not, nor do some poles."""
+        count = len(self.depth_m)
+        off_side = measure_off_side(self.pixels, self.depth_m, np.zeros(count), np.full(count, np.inf))
+        return off_side < _OFF_SIDE
 
 
 def depth_from_pair(

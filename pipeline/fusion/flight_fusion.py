@@ -11,10 +11,10 @@ from pathlib import Path
 import numpy as np
 
 from pipeline.depth._first_use import CAMERA, LENS, REF, REF_PX, SRC, SRC_PX, estimate_one_depth
+from pipeline.depth._own_side import measure_off_side
 from pipeline.engine.tables import distinct_texts, read_table, write_table
 from pipeline.engine.work import Work
 from pipeline.flight import frames_of_pairs
-from pipeline.fusion._evidence import measure_off_side
 from pipeline.fusion.covariances import error_factors, group_covariances
 from pipeline.fusion.depth_observations import DepthObservations, world_points
 from pipeline.fusion.map_accuracy import spread_places

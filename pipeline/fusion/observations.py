@@ -13,11 +13,11 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from pipeline.depth._own_side import measure_off_side
 from pipeline.depth.checks import fit_surface
 from pipeline.engine.flight_label import FlightLabel
 from pipeline.engine.tables import read_table, row_runs
 from pipeline.flight import Flight, FramePair, numpy_column, numpy_columns, select
-from pipeline.fusion._evidence import measure_off_side
 from pipeline.fusion.depth_observations import DepthObservations, world_points
 from pipeline.fusion.point_tracks import assign_features
 from pipeline.geodesy.crs import FrameTransform

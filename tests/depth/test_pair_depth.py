@@ -98,6 +98,22 @@ def test_own_matches_with_some_wrong_ones(given: dict, choice: dict) -> None:
     assert found.depth_m == pytest.approx(true_depths(given["ref_pose"], found.pixels), rel=0.002)
 
 
+def test_matches_that_are_wrong_along_their_lines_are_not_confirmed(given: dict) -> None:
+    rng = np.random.default_rng(0)
+    ref, src = given["ref_pose"], given["src_pose"]
+    ref_px = rng.uniform((0.0, 0.0), (479.0, 359.0), (900, 2))
+    factor = np.where(np.arange(900) % 20, 1.0, rng.choice((0.8, 1.2), 900))
+    in_ref = CAMERA.rays(ref_px) / CAMERA.rays(ref_px)[:, 2:] * (factor * true_depths(ref, ref_px))[:, None]
+    src_px = CAMERA.project((in_ref @ ref.rotation.T + ref.centre - src.centre) @ src.rotation)
+    inside = CAMERA.contains(src_px)
+    found = depth_from_pair(**given, matches=(ref_px[inside], src_px[inside]))
+    pixels, depth_m, _ = found
+    is_wrong = np.abs(depth_m / true_depths(ref, pixels) - 1.0) > 0.1
+    assert is_wrong.sum() > 15
+    assert found.is_confirmed[is_wrong].mean() < 0.1
+    assert found.is_confirmed[~is_wrong].mean() > 0.99
+
+
 def test_a_wrong_focal_length_is_in_the_sigmas_if_its_accuracy_is_given(given: dict) -> None:
     wrong = {"camera": replace(CAMERA, fx=1.03 * CAMERA.fx, fy=1.03 * CAMERA.fy), "matches": true_matches(given)}
 

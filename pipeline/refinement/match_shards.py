@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.tables import distinct_texts, read_table, row_runs
@@ -46,13 +47,15 @@ class PairRefiner:
     mode: str
     flight: RefinedFlight | None  # In mode flight
     lenses: Mapping[str, SeenLens]  # In mode pair: as given, by frame
+    scale_sigma: float = 0.0  # In mode pair: of all logged positions together, as a share
 
     def refine_pair(self, matched: PairInliers) -> RefinedPair:
         """The refined pose of one pair."""
         if self.flight is not None:
             return self.flight.pair(self.part.log, matched)
         if self.mode == PAIR:
-            return refine_pair(self.part.log, matched, (self.lenses[matched.pair.ref], self.lenses[matched.pair.src]))
+            found = refine_pair(self.part.log, matched, (self.lenses[matched.pair.ref], self.lenses[matched.pair.src]))
+            return _add_scale_error(found, self.scale_sigma)
         return keep_logged_pose(self.part.log, matched)
 
     def refine_shard(self) -> tuple[pa.Table, list[tuple[PairInliers, RefinedPair]]]:
@@ -60,6 +63,12 @@ class PairRefiner:
         found = [(matched, self.refine_pair(matched)) for matched in self.part.load()]
         rows = RELATIVE_POSES.from_rows(pair_row(*one) for one in found)
         return rows, [(matched.without_matches(), one) for matched, one in found] if self.mode == PAIR else []
+
+
+def _add_scale_error(pair: RefinedPair, sigma: float) -> RefinedPair:
+    """It moves src along the baseline, which no match shows."""
+    shift_m = np.append(np.zeros(9), sigma * (pair.placed.src.centre - pair.placed.ref.centre))
+    return replace(pair, covariance=pair.covariance + np.outer(shift_m, shift_m))
 
 
 def match_shards(log: Flight, files: Sequence[Path]) -> list[MatchShard]:

@@ -104,7 +104,8 @@ class _PairMode(LoggedMode):
     def plan_pairs(self, flight: RefinedFlight, shards: Sequence[MatchShard]) -> Iterator[PairRefiner]:
         lens_errors = {name: errors.main for name, errors in flight.lens_errors.items()}
         lenses = replace(self.inputs.log, lens_errors=lens_errors).lenses()
-        return (PairRefiner(shard, PAIR, None, select(lenses, shard.log.logged_poses)) for shard in shards)
+        scale_sigma = _find_scale_sigma(self.options, self.inputs.ingested)
+        return (PairRefiner(one, PAIR, None, select(lenses, one.log.logged_poses), scale_sigma) for one in shards)
 
     def place_frames(
         self, flight: RefinedFlight, pairs: Sequence[tuple[PairInliers, RefinedPair]]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
+from itertools import chain
 from pathlib import Path
 
 import pyarrow as pa
@@ -11,11 +12,13 @@ import pyarrow as pa
 from pipeline.engine.facts import RefineFacts
 from pipeline.engine.tables import parquet_files, write_batches
 from pipeline.engine.work import Work
+from pipeline.flight import Flight
+from pipeline.refinement._attitude_noise import find_noise_factor, measure_attitude_noise, scale_attitude_noise
 from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.flight.refined_flight import RefinedFlight
 from pipeline.refinement.flight_tracks import FlightTracks
 from pipeline.refinement.match_shards import PairRefiner, match_shards
-from pipeline.refinement.pair.refined_pair import RefinedPair
+from pipeline.refinement.pair.refined_pair import NONE, RefinedPair
 from pipeline.refinement.refined_poses import cameras_table, covariances_table, poses_table
 from pipeline.refinement.refinement_summary import STATISTICS, measure_refinement
 from pipeline.steps._refine_modes import MODES, RefineInputs, RefineOptions
@@ -52,6 +55,8 @@ class RefinedPoses:
 
 def refine_poses(inputs: RefineInputs, options: RefineOptions, outputs: RefineOutputs, work: Work) -> RefinedPoses:
     """Track building, the orientation of the flight (by default a bundle adjustment), and that of each pair."""
+    if options.mode == NONE:
+        inputs = replace(inputs, log=_weigh_attitudes(inputs, work))
     mode = MODES[options.mode](inputs, options, work)
     shards = match_shards(inputs.log, parquet_files(inputs.matches))
     joined = FlightTracks.build(list(inputs.log.logged_poses), shards, work.scratch, work.map_each)
@@ -66,6 +71,14 @@ def refine_poses(inputs: RefineInputs, options: RefineOptions, outputs: RefineOu
     facts = measure_refinement(residuals, flight if mode.adjusts_flight else None)
     facts |= RefineFacts(separate_parts=flight.separate_parts)
     return RefinedPoses(flight, oriented.fit, facts | oriented.facts | oriented.fit.facts)
+
+
+def _weigh_attitudes(inputs: RefineInputs, work: Work) -> Flight:
+    """The log with the noise of its attitudes that the matches show. An adjustment finds that by itself."""
+    shards = match_shards(inputs.log, parquet_files(inputs.matches))
+    ratios = chain.from_iterable(work.map_each(measure_attitude_noise, shards, "shards", total=len(shards)))
+    factor = find_noise_factor(list(ratios))
+    return scale_attitude_noise(inputs.log, factor) if factor < 1.0 else inputs.log
 
 
 def _orient_pairs(

@@ -455,7 +455,7 @@ def list_locations(photos: PhotoTimes) -> tuple[str, ...]:
 
 def _find_cut(photos: PhotoTimes, logs: Sequence[LogStreams], best: ClockCandidate | None) -> int | None:
     """The first photo after the clock was set, if it was."""
-    if best is None:
+    if best is None or best.match.evidence < ClockEvidence.EVENTS:
         return find_clock_step(photos, logs, None)
     return find_clock_step(photos, [best.streams], best.match) or find_clock_restart(photos, logs, best)
 

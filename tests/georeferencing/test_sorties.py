@@ -155,6 +155,12 @@ def test_no_photo_of_an_untidy_card_is_misplaced_in_silence(seed):
 
 
 @pytest.mark.slow
+def test_events_around_a_set_clock_beat_positions_that_fit_another_log_roughly():
+    outcome = judge_card(Card.draw(916))
+    assert outcome.right == outcome.exposures
+
+
+@pytest.mark.slow
 def test_both_batteries_of_a_camera_on_a_timer_get_its_offset():
     outcome = judge_card(Card.draw(1, kind="bare", events=["timer", "second battery"]))
     assert (outcome.hints, outcome.right) == (0, outcome.exposures)

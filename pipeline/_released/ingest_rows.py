@@ -18,6 +18,7 @@ from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.georeferencing._located_photos import add_sigmas, admit_unplaced_frames
 from pipeline.georeferencing._logged_flight import Frame, LoggedFlight, PositionSource
+from pipeline.georeferencing.control_points import image_paths
 from pipeline.georeferencing.ingest_tables import PLAIN_FIELDS, VECTOR_FIELDS, describe_lens, tabulate_frames
 from pipeline.images.image_files import ImageFile
 from pipeline.images.masks import MaskedPhoto, add_masks
@@ -34,6 +35,8 @@ from pipeline.readers.files import MaskFiles
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration
 from pipeline.readers.photos.photo_records import PhotoRecord
 from pipeline.readers.photos.pose_accuracy import LoggedSigmas
+from pipeline.refinement.control._length_lists import match_marked_lengths
+from pipeline.refinement.control.length_scale import MarkedLengths
 
 Row = dict[str, Any]
 ReadUnit = Callable[[Mapping[str, FirstPose]], float | None]
@@ -219,3 +222,10 @@ def apply_masks(
 def _set_patterns(frames: pa.Table, patterns: Sequence[str | None]) -> pa.Table:
     index = frames.schema.get_field_index("fixed_pattern")
     return frames.set_column(index, frames.schema.field(index), pa.array(patterns, pa.string()))
+
+
+def load_marked_lengths(
+    distances: str | Sequence[Any], control_points: str | None, frames: pa.Table, cameras: Mapping[str, Camera]
+) -> tuple[MarkedLengths, list[str]]:
+    """The lengths with their marks in the frames that have `cameras`, and warnings."""
+    return match_marked_lengths(distances, control_points, image_paths(frames), cameras)

@@ -464,6 +464,7 @@ MOVED = {
     "pipeline.georeferencing.camera_clock:choose_offset": "pipeline.georeferencing._track_offset",
     "pipeline.refinement.flight.bundle_problem:measure_spread": "pipeline.refinement.flight._network",
     "stages.runs.length_inputs": "pipeline.refinement.control._length_lists",
+    "stages.runs.length_inputs:load_marked_lengths": "pipeline._released.ingest_rows",
     "stages.runs.model_placing": "pipeline._released.model_placing",
     "stages.runs.score_registration": "pipeline._released.score_registration",
     "pipeline.refinement.bundle_adjustment:AdjustmentState": "pipeline.refinement.flight._network",

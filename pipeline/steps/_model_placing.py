@@ -46,7 +46,7 @@ from pipeline.orientation.placement import Similarity
 from pipeline.orientation.survey_placement import SurveyFit, TooFewPointsError, fit_survey, too_few_points_error
 from pipeline.readers.text.control_points import load_control_points
 from pipeline.readers.text.known_lengths import surveyed_list
-from pipeline.refinement.control._length_lists import load_marked_lengths, read_length_lists
+from pipeline.refinement.control._length_lists import match_marked_lengths, read_length_lists
 from pipeline.refinement.control.agreement import SAME_DATUMS, Comparison, Datums, find_contradictions
 from pipeline.refinement.control.datum_shift import refuse_other_place
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS
@@ -145,7 +145,7 @@ def read_known_scale(
 def _fit_lengths(site: KnownSite, model: FreeModel, distances: str | Sequence[Any]) -> tuple[float, float]:
     """The scale of the model, and its sigma as a share."""
     cameras = {name: pose.camera for name, pose in model.poses.items()}
-    marked, _ = load_marked_lengths(distances, site.control_points(), model.images, cameras)
+    marked, _ = match_marked_lengths(distances, site.control_points(), model.images, cameras)
     return marked.measure(model.poses, cameras, FIRST_MISS_RAD).fit_scale()
 
 

@@ -19,7 +19,7 @@ from pipeline.georeferencing.control_points import (
 )
 from pipeline.readers.text.control_points import load_control_points
 from pipeline.readers.text.known_lengths import surveyed_list
-from pipeline.refinement.control._length_lists import load_marked_lengths
+from pipeline.refinement.control._length_lists import match_marked_lengths
 from pipeline.refinement.control.agreement import SAME_DATUMS, Datums
 from pipeline.refinement.control.length_scale import MarkedLengths
 from pipeline.refinement.control.reference_surface import ReferenceSurface
@@ -83,7 +83,7 @@ def _load_control(
 def _load_lengths(context: Context, config: RefineConfig, log: Flight) -> MarkedLengths | None:
     if not config.distances:
         return None
-    lengths, warnings = load_marked_lengths(
+    lengths, warnings = match_marked_lengths(
         config.distances, config.control_points, image_paths(context.read("frames")), log.cameras
     )
     for text in warnings:

@@ -37,7 +37,7 @@ def read_length_lists(distances: _Setting, control_points: str | None) -> tuple[
     return lengths, lists
 
 
-def load_marked_lengths(
+def match_marked_lengths(
     distances: _Setting, control_points: str | None, images: Mapping[str, str], cameras: Mapping[str, Camera]
 ) -> tuple[MarkedLengths, list[str]]:
     """The lengths with their marks in the frames that have `cameras`, and warnings. `images` has their paths."""

@@ -134,7 +134,10 @@ def test_the_pdf_has_the_users_texts_and_volumes_at_their_place(small_run, tmp_p
         labels = re.findall(pattern, first)
         at = [find_label(page, label)[axis] for label in labels]
         fit = np.polyfit(at, [float(label.replace(",", "")) for label in labels], 1)
-        assert np.polyval(fit, [drawn[:, axis].min(), drawn[:, axis].max()]) == pytest.approx(ends, abs=0.2)
+        # The line is 1.1 pt wide, and its middle is the outline.
+        inset_px = SCALE * 1.1 / 2.0 - 0.5
+        sides_px = [drawn[:, axis].min() + inset_px, drawn[:, axis].max() - inset_px]
+        assert np.polyval(fit, sides_px) == pytest.approx(ends, abs=0.2)
     bar_m = re.search(r" 0 (\d+) m N ", first)[1]
     right, row = find_label(page, f"{bar_m} m").astype(int)
     dark = picture[row - 15 : row + 15, :right].max(axis=2) < 70

@@ -27,7 +27,7 @@ unexport PYTHONDONTWRITEBYTECODE
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-speed bench-jobs bench-tiles bench-terrain bench-poses bench-logs bench-cards bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
+.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-speed bench-jobs bench-tiles bench-terrain bench-poses bench-lasers bench-logs bench-cards bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -54,6 +54,7 @@ help:
 	@echo "make bench-tiles             score rendered flights over real LiDAR tiles: each figure beside its truth"
 	@echo "make bench-terrain           the same flights against terrain models, also with planted errors"
 	@echo "make bench-poses             refine a simulated flight of thousands of photos: time, memory and errors"
+	@echo "make bench-lasers            score sparse points, their sigmas and qualities against four lasers, beside COLMAP"
 	@echo "make bench-logs              compare all log formats"
 	@echo "make bench-cards             georeference 1,000 untidy cards: each photo needs its true exposure or a warning"
 	@echo "make bench-careless          test 13 careless inputs: each needs the right depths or an error"
@@ -63,7 +64,7 @@ help:
 	@echo "make bench-bare              map the public flights without their positions and attitudes"
 	@echo "make bench-samples           map the samples of other programs, and score depths against the laser of ddad"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
-	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 100 real cases"
+	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 108 real cases"
 	@echo "make bench-replay            map 71 real and rendered cases again, beside the last commit; and 60 stretches of free flights"
 	@echo "make bench-rules             turn each rule off in turn, and print what it earns"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
@@ -223,6 +224,12 @@ bench-jobs: $(READY)
 
 bench-poses: $(READY)
 	$(BIN)/python -m benchmarks.speed.big_flight
+
+# COLMAP runs only the first time, for about ten minutes.
+bench-lasers: $(READY)
+	$(call claim,runs/lasers)
+	$(MAKE) data FLIGHTS='kitti panda_front panda_oblique euroc'
+	$(BIN)/python -m benchmarks.flights.laser_table --jobs $(JOBS) --out "$${OUT:-runs/lasers}" $(OPTIONS)
 
 # The example flight from every kind of log, compared with the one from tagged photos. Takes some minutes.
 bench-logs: $(READY) example

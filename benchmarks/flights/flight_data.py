@@ -23,7 +23,7 @@ import yaml
 from PIL import Image
 from scipy.spatial.transform import Rotation
 
-from benchmarks.flights import ddad_scans, euroc_scan, free_flights
+from benchmarks.flights import ddad_scans, euroc_scan, free_flights, panda_scans
 from benchmarks.flights.kitti_scans import write_kitti_reference
 from benchmarks.flights.leipzig_terrain import write_leipzig_reference
 from benchmarks.flights.true_verticals import write_kitchen_reference
@@ -147,6 +147,31 @@ def _describe_ddad(camera: str) -> PublicFlight:
         3,
         partial(convert_ddad, camera),
         partial(ddad_scans.write_ddad_reference, camera),
+    )
+
+
+def _convert_panda(camera: str, read: Callable[[str], str], out: Path) -> None:
+    """Writes camera.yaml and poses.csv of one camera."""
+    write_camera(out, *panda_scans.SIZE_PX, panda_scans.read_camera_matrix(read, camera).ravel().tolist())
+    poses = panda_scans.read_poses(read, camera)
+    times_s = panda_scans.read_times(read, camera)
+    rows = []
+    for photo in sorted((out / "photos").iterdir()):
+        number = int(photo.stem)
+        values = (times_s[number], *poses[number].centre, *Rotation.from_matrix(poses[number].rotation).as_quat())
+        rows.append((photo.name, *(f"{value:.7f}" for value in values)))
+    _write_csv(out / "poses.csv", ("image", "time", "x_m", "y_m", "z_m", "qx", "qy", "qz", "qw"), rows)
+
+
+def _describe_panda(camera: str, numbers: Sequence[int]) -> PublicFlight:
+    return PublicFlight(
+        "scaleapi/pandaset-devkit",
+        "9102b4dbe55d395163b902388cb5d0d4805c49bc",
+        f"{panda_scans.DRIVE}/camera/{camera}",
+        len(numbers),
+        partial(_convert_panda, camera),
+        partial(panda_scans.write_panda_reference, camera),
+        names=tuple(f"{number}.jpg" for number in numbers),
     )
 
 
@@ -338,6 +363,9 @@ FLIGHTS = {
     ),
     "ddad": _describe_ddad("CAMERA_01"),
     "ddad_side": _describe_ddad("CAMERA_05"),
+    # The scans 56 and 58 are above the limit of size.
+    "panda_front": _describe_panda("front_camera", [*range(40, 56, 2), *range(60, 80, 2)]),
+    "panda_oblique": _describe_panda("front_right_camera", range(60, 80, 2)),
     "berlin": PublicFlight("mapillary/OpenSfM", "238744cdf3b5d50149c50d136a87f7fea25ad5cd", "data/berlin/images", 3),
     "lund": PublicFlight("mapillary/OpenSfM", "238744cdf3b5d50149c50d136a87f7fea25ad5cd", "data/lund/images", 29),
     "monstree": PublicFlight("alicevision/dataset_monstree", "c697b936be47d6b78ce58d7eb4188e6908503ee2", "full", 23),

@@ -13,6 +13,6 @@ OBSERVATIONS = TableSchema(
         float32("u", "px", "Column in the original image.", frame="image"),
         float32("v", "px", "Row in the original image.", frame="image"),
         float32("depth_m", "m", "Of the point, along the optical axis; null in earlier runs.", nullable=True),
-        float32("sigma_depth_m", "m", "One sigma of it, by the best pair; null in earlier runs.", nullable=True),
+        float32("sigma_depth_m", "m", "One sigma of it, with the evidence; null in earlier runs.", nullable=True),
     ),
 )

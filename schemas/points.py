@@ -32,7 +32,7 @@ POINTS = TableSchema(
         Column(
             "quality",
             pa.uint8(),
-            "Keep 1 to 3. 1: from three pairs or more; 2: from two; 3: from one; each one worse if sigma_local_m is "
+            "Keep 1 to 3. 1: from three pairs or more; 2: from two; 3: from one; worse if the sigma of its depth is "
             "large. 4: doubtful.",
             "1",
         ),

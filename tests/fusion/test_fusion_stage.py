@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 import numpy as np
+import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
@@ -132,6 +133,19 @@ def test_the_common_error_is_in_every_sigma(small_run: Path) -> None:
         assert table.column(f"sigma_{axis}_m").to_numpy().min() > np.sqrt(whole**2 - own**2).min()
 
 
+def test_the_sigmas_of_both_tables_rise_with_the_quality(small_run: Path) -> None:
+    points = pd.read_parquet(small_run / "points").astype({"tile": str})
+    points["point"] = points.groupby("tile").cumcount()
+    seen = pd.read_parquet(small_run / "observations").astype({"tile": str})
+    best = points.merge(seen, on=["tile", "point", "frame_id"], suffixes=("", "_seen"))
+    whole_m = np.linalg.norm(best[["sigma_x_m", "sigma_y_m", "sigma_z_m"]], axis=1)
+    sigmas = best.assign(whole=whole_m / best.depth_m, seen=best.sigma_depth_m / best.depth_m)
+    medians = sigmas.groupby("quality")[["whole", "seen"]].median().to_numpy()
+    assert np.all(np.diff(medians, axis=0) > 0.0)
+    # Doubtful points have as much parallax as those of quality 3, so only their evidence sets them apart.
+    assert np.all(medians[3] > 1.4 * medians[2])
+
+
 @pytest.mark.slow
 def test_tiles_do_not_show_in_the_points(small_run: Path, in_tiles: tuple[Path, pa.Table]) -> None:
     run, table = in_tiles
@@ -146,6 +160,7 @@ def test_tiles_do_not_show_in_the_points(small_run: Path, in_tiles: tuple[Path, 
     here, there = np.array(both).T
     moved = np.linalg.norm(coordinates(whole)[here] - coordinates(table)[there], axis=1)
     assert np.mean(moved > 1e-6) < 0.01
+    assert np.mean(whole.column("quality").to_numpy()[here] != table.column("quality").to_numpy()[there]) < 0.005
 
 
 @pytest.mark.slow

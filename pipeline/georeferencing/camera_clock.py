@@ -440,6 +440,8 @@ def _match_by_events(
                     f"{1 + len(others)} triggers up to {apart_s:.2f} s apart match its time: the camera's clock "
                     f"has a resolution of {tick_s:g} s"
                 )
+        is_among_events = (predicted_ns >= predicted_ns[has].min()) & (predicted_ns <= predicted_ns[has].max())
+        of_photos = fit.matched / np.count_nonzero(is_among_events)
         feedback = np.mean(logged.feedback[fit.event[has]]) > _LEAST_SHARE
         found = ClockMatch(
             np.where(has, events.time_ns[fit.event], predicted_ns),
@@ -457,7 +459,7 @@ def _match_by_events(
             # Most cards have the photos of all events; any part of them is about as likely as another.
             score=fit.score - 2.0 * np.log1p(len(event_s) - fit.matched),
             is_ambiguous=len(fits) > 1,
-            note=_doubt_date(fit.offset_s + between_s, fit.matched / len(event_s)) if far else "",
+            note=_doubt_date(fit.offset_s + between_s, fit.matched / len(event_s), of_photos) if far else "",
             lag_sigma_s=np.where(np.where(has, logged.feedback[fit.event], feedback), 0.0, SHUTTER_LAG_SIGMA_S),
         )
         return _average_times(found, predicted_ns, tick_s, events.sigma_s) if are_rough else found
@@ -465,9 +467,12 @@ def _match_by_events(
     return [describe(fit) for fit in fits if fit.matched]
 
 
-def _doubt_date(offset_s: float, matched_share: float) -> str:
-    """For an offset that no time zone explains; empty if the share of events with a photo is proof enough."""
-    if matched_share >= _WHOLE_SHARE or abs(offset_s) > _YEAR_S:
+def _doubt_date(offset_s: float, of_events: float, of_photos: float) -> str:
+    """For an offset that no time zone explains; empty if these shares of matched events and photos are proof enough."""
+    # Among many photos, the triggers of any flight find one each.
+    if of_photos < _WHOLE_SHARE:
+        return "many photos between its events have none: check that the log is that of this flight"
+    if of_events >= _WHOLE_SHARE or abs(offset_s) > _YEAR_S:
         return ""
     return "its date would then be wrong, and many events have no photo: check that the log is that of this flight"
 

@@ -164,3 +164,9 @@ def test_events_around_a_set_clock_beat_positions_that_fit_another_log_roughly()
 def test_both_batteries_of_a_camera_on_a_timer_get_its_offset():
     outcome = judge_card(Card.draw(1, kind="bare", events=["timer", "second battery"]))
     assert (outcome.hints, outcome.right) == (0, outcome.exposures)
+
+
+@pytest.mark.slow
+def test_a_clock_that_was_never_set_does_not_take_the_few_triggers_of_another_day_in_silence():
+    outcome = judge_card(Card.draw(5130))
+    assert outcome.named == outcome.exposures

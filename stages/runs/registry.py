@@ -114,7 +114,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        32,
+        33,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features", "further_depths"),

@@ -198,6 +198,23 @@ def test_a_new_nullable_column_is_null_in_earlier_tables(monkeypatch: pytest.Mon
     assert open_dataset(path).to_table(["new_m"])["new_m"].null_count == 22410
 
 
+@pytest.mark.parametrize(
+    ("stored", "logged", "is_replaced"),
+    [
+        ("exif position, xmp gimbal", "exif position, xmp gimbal", False),
+        ("exif position, yaw from matches between photos", "exif position", False),
+        ("a.BIN, position from matches between photos, attitude from matches between photos", "a.BIN", True),
+        ("position from matches between photos", "", True),
+    ],
+)
+def test_earlier_frames_tell_what_the_photos_replaced(stored: str, logged: str, is_replaced: bool) -> None:
+    table = pq.read_table("4958b4a/frames.parquet")
+    column = table.schema.get_field_index("pose_source")
+    table = table.set_column(column, table.schema.field(column), [[stored] * len(table)])
+    row = upgrade_table(table, "frames").to_pylist()[0]
+    assert (row["logged_source"], row["position_replaced"], row["sortie"]) == (logged, is_replaced, None)
+
+
 def test_the_local_error_of_earlier_points_is_their_noise_and_not_the_slope() -> None:
     table = stored_points("054fd56")
     z = 0.5 * table["x"].to_numpy() + np.random.default_rng(0).normal(0.0, 0.05, len(table))

@@ -111,10 +111,25 @@ def test_a_file_that_cannot_be_imported_hides_no_other_failure_and_a_skip_may_co
     ]
 
 
+@pytest.mark.costly
+@pytest.mark.parametrize("processes", ["0", "1"])
+def test_a_step_fails_without_tests_but_not_if_they_have_run_before(project, capfd, processes):
+    write(project / "test_one.py", "def test_it(): ...\n")
+    steps = [pytest_step(name, "-n", processes) for name in ("first", "again")]
+    steps.append(pytest_step("empty", "-n", processes, "-m", "slow"))
+    assert run_steps(steps, project / "journals") == 1
+    failure, count = capfd.readouterr().out.splitlines()[-2:]
+    assert failure.startswith("FAILED in empty")
+    assert count == "1 failed"
+
+
 @pytest.mark.parametrize(
     ("changes", "budget_s", "chosen", "left_out"),
     [
-        ({"docs/method.md"}, 99, "", ""),
+        ({"LICENSE"}, 99, "", ""),
+        ({"docs/method.md"}, 99, "manual", ""),
+        ({"workflows/paper.toml"}, 99, "make", ""),
+        ({"Makefile", "README.md"}, 99, "make manual", ""),
         ({"tests/depth/test_costly.py"}, 0, "costly", ""),
         ({"pipeline/depth/checks.py"}, 99, "cheap costly room", ""),
         ({"pipeline/depth/checks.py"}, 31, "cheap costly", "room"),
@@ -131,6 +146,8 @@ def test_a_change_calls_for_the_tests_that_fit(tmp_path, changes, budget_s, chos
         "tests/depth/test_costly.py": ("from pipeline.depth.checks import mask", 20.0),
         "tests/depth/test_room.py": ("", 2.0),
         "tests/depth/test_done.py": ("import pipeline.depth.checks", 8.0),
+        "tests/project/test_manual.py": ("PAGES = 'docs'", 10.0),
+        "tests/project/test_make.py": ("RULES = 'Makefile'", 10.0),
         "tests/report/test_new.py": ("", None),
     }
     for path, (imports, _) in files.items():

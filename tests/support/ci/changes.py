@@ -9,6 +9,14 @@ from statistics import mean
 from typing import NamedTuple
 
 _SLOW_MARK = re.compile(r"\bmark\.(slow|real)\b")
+# For what no test imports, by its top folder or file: how the source of a test shows that it uses it.
+_MANUAL = re.compile(r"README|\bdocs\b|support\.manual")
+_USES = {
+    "docs": _MANUAL,
+    "README.md": _MANUAL,
+    "workflows": re.compile(r"\bworkflows\b|Makefile"),
+    "Makefile": re.compile(r'Makefile|"make"'),
+}
 
 
 class Choice(NamedTuple):
@@ -32,17 +40,23 @@ def list_changes(project, base):
 def choose_test_files(project, changes, seconds, done, budget_s):
     """All changed files of slow tests, then as many as fit of those that test a changed module.
 
-    Those that import such a module come before the others of its room, and cheap ones before costly ones. `seconds` has
-    the stored time of each test. Those in `done` have run, and cost nothing.
+    Those that import such a module, or use a changed page, workflow or Makefile, come before the others of its room.
+    Cheap ones come before costly ones. `seconds` has the stored time of each test. Those in `done` have run, and cost
+    nothing.
     """
     sources = _read_slow_test_files(project)
     costs_s = _estimate_costs(sources, seconds, done)
     modules = {_name_module(path) for path in changes if path.endswith(".py")}
+    uses = {_USES[top] for top in (PurePosixPath(path).parts[0] for path in changes) if top in _USES}
     rooms = tuple(filter(None, map(_find_room, changes)))
 
     chosen = sorted(changes & sources.keys())
     unchanged = sorted(sources.keys() - changes, key=lambda path: (costs_s[path], path))
-    importers = [path for path in unchanged if modules & _list_imports(sources[path])]
+    importers = [
+        path
+        for path in unchanged
+        if modules & _list_imports(sources[path]) or any(use.search(sources[path]) for use in uses)
+    ]
     neighbours = [path for path in unchanged if path.startswith(rooms) and path not in importers]
 
     spent_s = sum(costs_s[path] for path in chosen)

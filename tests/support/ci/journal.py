@@ -7,6 +7,7 @@ from typing import NamedTuple
 import pytest
 
 _DONE = pytest.StashKey[list[str]]()
+_HAS_TESTS = pytest.StashKey[bool]()
 
 
 class Result(NamedTuple):
@@ -84,12 +85,21 @@ def pytest_configure_node(node):
 def pytest_collection_modifyitems(config, items):
     """Comes after pytest-split, so that the parts stay the same."""
     yield
+    config.stash[_HAS_TESTS] = bool(items)
+    if hasattr(config, "workeroutput"):
+        config.workeroutput["has_tests"] = bool(items)
     done = set(config.stash[_DONE])
     config.hook.pytest_deselected(items=[item for item in items if item.nodeid in done])
     items[:] = [item for item in items if item.nodeid not in done]
 
 
+def pytest_testnodedown(node):
+    """Only the workers collect. One that has died says nothing."""
+    if getattr(node, "workeroutput", {}).get("has_tests"):
+        node.config.stash[_HAS_TESTS] = True
+
+
 def pytest_sessionfinish(session, exitstatus):
-    """It is no fault that all tests of a step have run before."""
-    if session.config.getoption("resume") and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+    """It is no fault that all tests of a step have run before; it is one that the step has none."""
+    if session.config.stash.get(_HAS_TESTS, False) and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
         session.exitstatus = pytest.ExitCode.OK

@@ -77,7 +77,8 @@ def plan_landing(jobs, folder, notes):
         notes.append(f"NOT RUN: the slow tests of {len(left_out)} files did not fit. This command runs them:")
         notes.append(f"  make test-slow TESTS='{' '.join(left_out)}'")
     if chosen:
-        yield Step("changes", _call_pytest(jobs, "-m", IN_TURN, *chosen))
+        # Their other tests have run in the steps before.
+        yield Step("changes", _call_pytest(jobs, *chosen))
 
 
 def plan_release(jobs):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import ast
 import json
 import re
+import textwrap
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import redirect_stdout
 from io import StringIO
@@ -16,6 +18,8 @@ from stages.commands.app import _OS_ERRORS, COMMANDS, run
 from stages.commands.schema import config
 
 PROJECT = Path(__file__).resolve().parents[1]
+# An option that so many commands have is explained once.
+_SHARING_COMMANDS = 4
 
 
 def write_reference(folder: Path) -> None:
@@ -28,19 +32,43 @@ def write_reference(folder: Path) -> None:
 
 
 def commands() -> Iterator[str]:
-    """The `--help` of each command; commands with the same options share one text."""
+    """The `--help` of each command. What most commands share stands once."""
+    helps = {name: _read_help(name) for name in COMMANDS}
+    counts = Counter(entry for _, entries in helps.values() for entry in entries if entry.startswith("  -"))
+    shared = [entry for entry, count in counts.items() if count >= _SHARING_COMMANDS]
     yield "# All commands\n\n`epitransfer --install-completion` lets your shell complete them.\n"
-    first_with: dict[str, str] = {}
-    for name, (_, _, meaning) in COMMANDS.items():
-        with redirect_stdout(StringIO()) as printed:
-            run([name, "--help"])
-        usage, _, options = printed.getvalue().split("\n\n", 2)
-        first = first_with.setdefault(options, name)
-        yield f"## {name}\n\n{meaning}\n"
-        if first == name:
-            yield f"```text\n{usage}\n\n{options}```\n"
-        else:
+    by_name = {entry.partition("\t")[0]: _wrap_entry(entry) for entry in shared}
+    yield "\n".join(["## Shared options\n\n```text", *by_name.values(), "```\n"])
+    first_with: dict[tuple[str, ...], str] = {}
+    for name, (usage, entries) in helps.items():
+        first = first_with.setdefault(entries, name)
+        yield f"## {name}\n\n{COMMANDS[name][2]}\n"
+        if first != name:
             yield f"It has the options of [`{first}`](#{first}).\n"
+            continue
+        own = [_wrap_entry(entry) for entry in entries if entry not in shared]
+        flags = re.findall(r"--[a-z-]+(?=.*?\t)", "\n".join(entry for entry in shared if entry in entries))
+        yield "\n".join(["```text", usage, "", *own, f"  Shared: {' '.join(flags)}", "```\n"])
+
+
+def _read_help(command: str) -> tuple[str, tuple[str, ...]]:
+    """The usage of a command, and its headings and options: each on one line, with a tab before its meaning."""
+    with redirect_stdout(StringIO()) as printed:
+        run([command, "--help"])
+    usage, _, options = printed.getvalue().split("\n\n", 2)
+    lines = re.sub(r"(?<=-)\n {4,}", "", options)
+    lines = re.sub(r"\n {4,}", "  ", lines).splitlines()
+    entries = (re.sub(r"(?<=\S) {2,}", "\t", line, count=1) for line in lines)
+    return usage, tuple(re.sub(r"(?<=\S) {2,}", " ", entry) for entry in entries)
+
+
+def _wrap_entry(entry: str) -> str:
+    name, _, meaning = entry.partition("\t")
+    if not meaning:
+        return entry
+    return textwrap.fill(
+        meaning, 100, initial_indent=f"{name:26}  ", subsequent_indent=" " * 28, break_on_hyphens=False
+    )
 
 
 def settings() -> Iterator[str]:
@@ -79,12 +107,13 @@ def errors() -> Iterator[str]:
                     found.setdefault(_text(node.args[0]), {})[_text(node.args[1])] = hint
     for code, message, hint in _OS_ERRORS.values():
         found.setdefault(code, {})[message] = hint
-    yield "# Errors\n\nThe program prints the code in brackets, such as `error[E-RUN-01]`, with what it found.\n"
+    yield "# Errors\n\nThe program prints the code in brackets, such as `error[E-RUN-01]`, with what it found."
+    yield "Where this table gives no remedy, the last line of the message does.\n"
     yield "| code | message | what to do |\n|---|---|---|"
     for code, messages in sorted(found.items()):
         for message, hint in messages.items():
             # Without fixed words, the text depends on what was found.
-            told = _cell(hint) if re.search("[a-z]", hint) else "see the last line of the message"
+            told = _cell(hint) if re.search("[a-z]", hint) else ""
             yield f"| `{code}` | {_cell(message)} | {told} |"
 
 

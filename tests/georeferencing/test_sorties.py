@@ -147,7 +147,7 @@ def test_the_photos_refine_a_rough_offset_and_leave_an_exact_one(typed_s, is_exa
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(20, 50), 338, 492, 626, 635, 762])
+@pytest.mark.parametrize("seed", [*range(20, 50), 338, 492, 635, 762])
 def test_no_photo_of_an_untidy_card_is_misplaced_in_silence(seed):
     outcome = judge_card(Card.draw(seed))
     assert (outcome.refusal, outcome.silent) == ("", 0)
@@ -167,6 +167,9 @@ def test_both_batteries_of_a_camera_on_a_timer_get_its_offset():
 
 
 @pytest.mark.slow
-def test_a_clock_that_was_never_set_does_not_take_the_few_triggers_of_another_day_in_silence():
-    outcome = judge_card(Card.draw(5130))
+@pytest.mark.parametrize("seed", [626, 5130])
+def test_a_card_that_has_only_the_log_of_another_day_is_doubted(seed):
+    card = Card.draw(seed)
+    assert [log.name for log in card.logs] == ["other.BIN"]
+    outcome = judge_card(card)
     assert outcome.named == outcome.exposures

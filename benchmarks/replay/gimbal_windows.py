@@ -25,6 +25,7 @@ from scipy.spatial.transform import Rotation
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.rules.suite import run_command
 from pipeline.engine.executors import limit_threads
+from pipeline.orientation.options import ALL_RULES, OrientationOptions
 
 _PLACE = ["east_m", "north_m", "up_m"]
 _LARGEST_OFFSET_M = 5.0
@@ -63,7 +64,7 @@ def _add_focal_length(jpeg: bytes, focal_35mm: int) -> bytes:
     return jpeg[:2] + b"\xff\xe1" + (len(tags) + 2).to_bytes(2, "big") + tags + jpeg[2:]
 
 
-def _map_stretch(stretch: str, out: Path) -> tuple[str, str]:
+def map_stretch(stretch: str, out: Path, rules: OrientationOptions = ALL_RULES) -> tuple[str, str]:
     """Right, wrong or refused; and the figures or the error."""
     name, start, length, lens = stretch.split(",")
     folder = out / stretch
@@ -77,7 +78,7 @@ def _map_stretch(stretch: str, out: Path) -> tuple[str, str]:
             jpeg = _add_focal_length(jpeg, _FLIGHTS[name].wrong_35mm)
         (folder / "photos" / image).write_bytes(jpeg)
     inputs = ["--photos", folder / "photos", "--logs", folder / "positions.csv"]
-    if run_command(["run", *inputs, "--out", folder / "run", "--to", "refine"], folder / "log"):
+    if run_command(["run", *inputs, "--out", folder / "run", "--to", "refine"], folder / "log", ingest=rules):
         return "refused", " ".join(re.findall(r"error\[.*", (folder / "log").read_text(encoding="utf-8")))
     return _judge(folder / "run", _FLIGHTS[name].pitch_deg)
 
@@ -108,7 +109,7 @@ def main() -> int:
     stretches = options.stretches or _list_stretches()
     counts: Counter[str] = Counter()
     with ProcessPoolExecutor(options.jobs, initializer=limit_threads) as pool:
-        results = pool.map(partial(_map_stretch, out=options.out / "stretches"), stretches)
+        results = pool.map(partial(map_stretch, out=options.out / "stretches"), stretches)
         for stretch, (outcome, figures) in zip(stretches, results, strict=True):
             counts[outcome] += 1
             print(f"{stretch:22}{outcome:9}{figures}", flush=True)

@@ -75,7 +75,6 @@ SUITE = Suite(
     {
         "scatter_sigmas": _on_both(_SUBURBS, ["building"], "building points"),
         "least_face_m2": _on_tiles("building", "vegetation"),
-        "green_plane_share": _on_both(_SUBURBS, ["building"], "building points"),
         "coarsest_face_cell_m": _on_tiles("building"),
         "roof_reach_m": _on_tiles("building"),
         "least_roof_around": _on_both(_SUBURBS, ["building"], *_PLANTS),

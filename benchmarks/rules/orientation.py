@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import time
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
@@ -15,6 +16,7 @@ import pyarrow.parquet as pq
 
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.flights.small_sets import judge_set, write_copy
+from benchmarks.replay.gimbal_windows import map_stretch
 from benchmarks.replay.scores import replay_case
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from pipeline.engine.errors import InputError
@@ -75,12 +77,19 @@ def _measure_case(case: str, options: OrientationOptions, folder: Path) -> Figur
 
 
 def _measure_ingest(name: str, options: OrientationOptions, folder: Path) -> Figures:
-    """For the rules that change the pixels, and so the features."""
+    """For the rules that change the features, or save the time of matches which the replay keeps."""
+    shutil.rmtree(folder / "run", ignore_errors=True)
+    start_s = time.process_time()
     words = ["run", "--photos", CACHE / name / "photos", "--out", folder / "run", "--from", "ingest", "--to", "ingest"]
     if run_command(words, folder / "log", ingest=options):
         raise SystemExit(f"{name} gave no poses; see {folder / 'log'}")
     counts = RunFolder(folder / "run").facts.ingest.orientation
-    return {"photos joined": counts.frames_oriented, "pairs": counts.overlaps}
+    return {"photos joined": counts.frames_oriented, "pairs": counts.overlaps, "CPU s": time.process_time() - start_s}
+
+
+def _measure_stretch(stretch: str, options: OrientationOptions, folder: Path) -> Figures:
+    outcome, _ = map_stretch(stretch, folder, options)
+    return {"right": outcome == "right"}
 
 
 def _summarize(rows: Sequence[Figures]) -> Figures:
@@ -160,14 +169,18 @@ _SIZE = ("photos in the largest part", "wrong photos")
 _SHAPE = ("wrong photos", "error %")
 _PARK = "a rendered solar park"
 _TOWERS = "tower and three copies"
+_TURNS = ("fields,12", "fields,30", "fields,33", "campus,45", "campus,90")
+_STRETCHES = "five stretches that turn or hover"
 SUITE = Suite(
     ALL_RULES,
     {
         "deer": Trial(["deer"], _measure_ingest),
-        "h20t, 32 of sheffield": _replay("h20t", "sheffield,100-132"),
-        "deer, replayed": _replay("deer"),
-        "turns over fields": _replay("fields,27-42", "fields,35-43"),
-        "hovers over a campus": _replay("campus,98-106", "campus,100-108"),
+        "ingest of chia": Trial(["chia"], _measure_ingest),
+        "ingest of h20t": Trial(["h20t"], _measure_ingest),
+        _STRETCHES: Trial([f"{stretch},15,none" for stretch in _TURNS], _measure_stretch, _summarize),
+        "caliterra": _replay("caliterra"),
+        "halt, lund": _replay("halt-zoom", "lund,bare"),
+        "swindale": _replay("swindale"),
         "chia": _replay("chia"),
         "single strips": _replay("sheffield,100-108", "h20t,16-24"),
         "weedon": _replay("weedon"),
@@ -182,7 +195,6 @@ SUITE = Suite(
         ),
         "no poses, shuffled": _replay("sheffield,0-60,bare,shuffled"),
         "tower with a zoom": _replay("tower-zoom"),
-        "a walk of 3 m per photo": _replay("sheffield,100-132,walk", "h20t,16-48,walk"),
         "a room without poses": _replay("room"),
         _PARK: _replay("park"),
         "that park without poses": _replay("park,bare"),
@@ -201,16 +213,16 @@ SUITE = Suite(
     {
         "fixed_content": Evidence("deer", {"deer": ["photos joined", "pairs"]}),
         "pattern_stretches": Evidence("deer", {"deer": ["photos joined", "pairs"]}),
-        "plenty_matches": Evidence(_UNKNOWN, {"h20t, 32 of sheffield": ["CPU s"]}),
-        "hopeless_matches": Evidence("chia", {"chia": ["CPU s", "pairs"]}),
+        "plenty_matches": Evidence(_UNKNOWN, {"ingest of h20t": ["CPU s"]}),
+        "hopeless_matches": Evidence("chia", {"ingest of chia": ["CPU s", "pairs"]}),
         "shared_neighbours": Evidence(_UNKNOWN, {_PARK: _SHAPE}),
-        "plausible_pose": Evidence(_UNKNOWN, {"deer, replayed": _SIZE, "that park without poses": _SIZE}),
+        "plausible_pose": Evidence(_UNKNOWN, {"that park without poses": _SIZE}),
         "second_pass": Evidence("lund, tower, halt", {_TOWERS: _SIZE, "three wide pairs, each alone": ["oriented"]}),
         "idle_rounds": Evidence("chia, swindale, three samples", {"chia": ["CPU s", "photos in the largest part"]}),
         "resection_points": Evidence("no data: as many as a pair needs", {_TOWERS: _SIZE}),
-        "predicted_pairs": Evidence("swindale", {"brighton, orbit without poses": ["pairs", "error %"]}),
+        "predicted_pairs": Evidence("swindale", {"swindale": [_SIZE[0], "pairs"]}),
         "probed_pairs": Evidence("campus", {"brighton, orbit without poses": ["CPU s", "pairs"]}),
-        "least_joint_cover": Evidence("tower, halt", {_TOWERS: _SIZE}),
+        "least_joint_cover": Evidence("tower, halt", {"halt, lund": _SIZE}),
         "repeated_scenes": Evidence("the orchard", {"an orchard": _SHAPE}),
         "least_agreeing_share": Evidence("no data", {"false pairs": ["false pairs", "error %"]}),
         "vertical_edges": Evidence("berlin, lund, kitchen", {"berlin, kitchen": ["tilt error deg"]}),
@@ -218,13 +230,13 @@ SUITE = Suite(
         "confirming_miss_deg": Evidence(_UNKNOWN, {"single strips": ["CPU s"]}),
         "similar_rounds": Evidence("eight flights without poses", {"no poses, shuffled": [_SIZE[0], "error %"]}),
         "twin_cost": Evidence("hololens", {"a room without poses": _SHAPE}),
-        "twins_by_positions": Evidence("fields, campus", {"turns over fields": _SHAPE}),
+        "twins_by_positions": Evidence("fields, campus", {_STRETCHES: ["right"]}),
         "pilot_photos": Evidence("river", {"river": ["CPU s"]}),
-        "plain_model": Evidence("fields, campus", {"hovers over a campus": ["error %", "scale error %", "CPU s"]}),
+        "plain_model": Evidence("fields, campus", {_STRETCHES: ["right"]}),
         "behind_plane": Evidence("the solar park", {_PARK: ["tie points twice too far"]}),
         "full_vote_matches": Evidence("the solar park", {"tower with a zoom": _SHAPE}),
         "weak_share": Evidence("the solar park", {_PARK: _SHAPE, "that park without poses": _SHAPE}),
-        "loose_share": Evidence("caliterra", {"a walk of 3 m per photo": ["error %", "scale error %"]}),
+        "loose_share": Evidence("caliterra", {"caliterra": [*_SIZE, "pairs"]}),
         "false_link_sigmas": Evidence(_UNKNOWN, {_PARK: _SHAPE}),
         "link_error_px": Evidence(_UNKNOWN, {"false pairs": ["false pairs"]}),
         "other_flight_share": Evidence(_UNKNOWN, {"positions of other photos": ["refused"]}),

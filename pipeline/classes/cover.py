@@ -94,8 +94,7 @@ def _find_faces(cells: CellFeatures, shapes: _Shapes, is_green: Bools, options: 
         np.minimum(cells.height_m, _average(cells.top_m, cells.is_known, 1)) > options.lowest_roof_m
     )
     face, area_m2 = _label(is_high & shapes.is_smooth, cells)
-    is_leaves = (_share(face, is_green) > 0.5) & (_share(face, shapes.is_plane) < options.green_plane_share)
-    is_face = ((area_m2 > options.least_face_m2) & ~is_leaves)[face]
+    is_face = (area_m2 > options.least_face_m2)[face]
     # Sparse points show no faces. Then the colour decides, unless the camera shows no green at all.
     shows_green = np.sum(cells.greenness > options.least_greenness) > _GREEN_SHARE * np.isfinite(cells.up_m).sum()
     if cells.cell_m > options.coarsest_face_cell_m and shows_green:

@@ -25,10 +25,9 @@ class ClassOptions:
     lowest_roof_m: float = 2.0
     # A crown is smooth on smaller patches by chance.
     least_face_m2: float = rule(4.0, off=0.0)
-    # A thicket is smooth too, but it is uneven within this radius.
+    # A terrace is a plane within this radius. A thicket is smooth too, but only within a smaller one.
     green_plane_radius_m: float = 1.25
-    # So a green face must be level with such a wide plane in this share of it.
-    green_plane_share: float = rule(0.2, off=0.0)
+    green_plane_share: float = 0.2  # Has no effect; only for released programs
     # In coarser cells, few planes fit on a roof. There, all that is high and not green is a roof.
     coarsest_face_cell_m: float = rule(0.75, off=inf)
     # Eaves, parapets and dormers are rough up to this distance from a face.

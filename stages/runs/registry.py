@@ -103,7 +103,7 @@ _STAGES = (
     ),
     Stage(
         "depth",
-        17,
+        18,
         settings.DepthConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "matches", "relative_poses", "images",
          "features"),
@@ -162,7 +162,7 @@ _STAGES = (
     ),
     Stage(
         "classes",
-        3,
+        4,
         settings.ClassesConfig,
         ("points", PRODUCTS["surface"], PRODUCTS["terrain"], *_BESIDE_POINTS),
         (PRODUCTS["classes"],),

@@ -22,10 +22,6 @@ class CompletionOptions:
     tries: int = 2
     # All corners of a photo share so many further photos.
     photos: int = rule(4, off=0)
-    # The largest angle between two rays. Beyond it, a patch looks different.
-    widest_rad: float = rule(float(np.radians(35.0)), off=np.inf)
-    # The largest ratio of the two ranges, for the same reason.
-    largest_zoom: float = rule(1.8, off=np.inf)
     # The best photo has the parallax of the pair, but no more than this.
     best_parallax_rad: float = np.radians(8.0)
     # With less than this share of the best parallax, a wrong depth fits too.

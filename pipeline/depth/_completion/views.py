@@ -80,8 +80,7 @@ def choose_views(
 
     best_rad = np.minimum(paired_rad, options.best_parallax_rad)[point]
     zoom = np.abs(np.log(range_m / ref_range_m[point]))
-    is_useful = (parallax_rad > options.least_parallax * best_rad) & (parallax_rad < options.widest_rad)
-    is_useful &= zoom < np.log(options.largest_zoom)
+    is_useful = parallax_rad > options.least_parallax * best_rad
     along_pair = np.einsum("ni,ni->n", direction, paired_direction.take(point, 0))
     cost = np.abs(np.log(parallax_rad / best_rad)) + zoom + options.same_direction * along_pair**2
 

@@ -36,7 +36,7 @@ RELEASES = {
     "0.5.0": Release("0.5.0", {"ingest": 28, "refine": 32, "fuse": 27, "score": 22}),
     "0.6.0": Release("0.6.0", {"ingest": 30, "refine": 34, "fuse": 29, "score": 23}),
     "0.7.0": Release("0.7.0", {"ingest": 31, "refine": 36, "fuse": 32, "score": 24}),
-    "unreleased": Release("0.7.0 with later changes", {"ingest": 32, "refine": 38, "fuse": 32, "score": 25}),
+    "0.8.0": Release("0.8.0", {"ingest": 32, "refine": 38, "fuse": 33, "score": 25}),
 }
 
 
@@ -93,18 +93,18 @@ WRONG_RESULTS = (
     WrongResult(
         "of two equal drones or cameras that flew at the same time",
         "**They shared one zero of the heights.** A map could be `good` with six times its stated error",
-        "unreleased", "ingest", RunTraits.has_overlapping_sorties,
+        "0.8.0", "ingest", RunTraits.has_overlapping_sorties,
     ),
     WrongResult(
         "with checkpoints that are far off",
         "**These did not count,** so that a map could pass `[accept]` and get an ASPRS class",
-        "unreleased", "refine", RunTraits.has_far_checkpoints, is_sure=True,
+        "0.8.0", "refine", RunTraits.has_far_checkpoints, is_sure=True,
     ),
     WrongResult(
         "scores against a terrain model",
         "**Roofs and crowns were fitted to the ground.** The zero of the heights could be tens of metres off, and the "
         "map got the blame",
-        "unreleased", "score", RunTraits.is_scored_by_survey,
+        "0.8.0", "score", RunTraits.is_scored_by_survey,
     ),
     WrongResult(
         "that passed limits of `[accept]`",

@@ -1,10 +1,12 @@
 """`make bench-rules`: each rule can be turned off and has its evidence, and the table says what was measured."""
 
+import re
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 import pytest
 
+from benchmarks.flights.flight_data import PROJECT
 from benchmarks.rules.rules_table import SUITES, describe_rule, load_suite, measure_rules
 from benchmarks.rules.suite import Evidence, Suite, Trial
 from pipeline.engine.rules import list_rules, rule, turn_off
@@ -41,3 +43,10 @@ def test_every_rule_has_a_reason_and_evidence(name):
         assert turn_off(suite.options, field) != suite.options
         assert describe_rule(suite.options, field)
         assert suite.evidence[field].figures.keys() <= suite.trials.keys()
+
+
+@pytest.mark.slow
+def test_the_results_page_has_one_row_for_each_rule():
+    page = (PROJECT / "docs/results/rules.md").read_text("utf-8")
+    rules = [rule for name in SUITES for rule in list_rules(load_suite(name).options)]
+    assert sorted(re.findall(r"(?m)^\| `(\w+)` \|", page)) == sorted(rules)

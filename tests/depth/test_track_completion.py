@@ -146,8 +146,9 @@ def test_a_hover_is_one_place():
 
 
 def test_another_direction_comes_first():
-    along, across, too_near, too_wide = (-2, 0, 0), (0, 3, 0), (0, 0.1, 0), (0, 30, 0)
-    cameras = np.array([along, across, too_near, too_wide], float)
+    along, across, too_near, far_aside = (-2, 0, 0), (0, 3, 0), (0, 0.1, 0), (0, 30, 0)
+    cameras = np.array([along, across, too_near, far_aside], float)
     given = np.array([[0.0, 0.0, 20.0]]), np.array([[2.0, 0.0, 0.0]]), cameras, np.ones((4, 1), bool)
     assert choose_views(*given, replace(COMPLETION_OPTIONS, tries=1)).ravel().tolist() == [False, True, False, False]
-    assert choose_views(*given, replace(COMPLETION_OPTIONS, tries=4)).ravel().tolist() == [True, True, False, False]
+    assert choose_views(*given, replace(COMPLETION_OPTIONS, tries=2)).ravel().tolist() == [True, True, False, False]
+    assert choose_views(*given, replace(COMPLETION_OPTIONS, tries=4)).ravel().tolist() == [True, True, False, True]

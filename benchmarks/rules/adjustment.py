@@ -243,6 +243,7 @@ SUITE = Suite(
         "open_tilt_deg": Evidence("the sigma of a gimbal", {"`aos`": ["error m", "roll deg"]}),
         "open_boresight_share": Evidence("one rendered line", {"a generated line with wiggles": ["tilt deg"]}),
         "initial_plan_slack": Evidence("five real sets", {"a generated line without positions": ["scale drift %"]}),
+        "scale_drift_sigmas": Evidence("the replay", {"a generated line without positions": ["scale drift %"]}),
         "level_images": Evidence("a hover of AU-AIR", {"a generated circle with sloping heights": ["tilt deg"]}),
         "lost_photo_share": Evidence("no data", {"a generated photo whose six pairs disagree": ["pairs set aside"]}),
         "shutter_turn_share": Evidence("not recorded", {"all of `river`": ["residual px", "stated m"]}),

@@ -19,11 +19,11 @@ from pipeline.refinement.feature_tracks import load_stored
 from pipeline.refinement.flight._network import ROBUST_SCALE, AdjustmentState
 from pipeline.refinement.flight.bundle_problem import _LEAST_DAMPING, BundleProblem
 from pipeline.refinement.flight.cross_validation import _rms
-from pipeline.refinement.flight.error_model import choose_slack, count_surplus
+from pipeline.refinement.flight.error_model import count_surplus
 from pipeline.refinement.flight.noise_levels import _own_factors
 from pipeline.refinement.flight.self_check import Difference, SelfCheck
 from pipeline.refinement.flight.systematic_errors import BAROMETER, POSITION, SystematicErrors
-from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
+from pipeline.refinement.sparse_cholesky import Covariances
 
 # Distance in photos at which a drift shows beside the noise.
 _FAR_PHOTOS = 4
@@ -229,8 +229,3 @@ def _knot_correlation(self: SystematicErrors) -> Floats:
 
 
 knot_correlation, surplus = property(_knot_correlation), property(count_surplus)
-
-
-def shows_scale_drift(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> bool:  # noqa: ARG001
-    """Whether the adjustment frees the plan of a map. It does so for each map without measured positions."""
-    return bool(choose_slack(problem).max() > 1.0)

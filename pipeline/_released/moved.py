@@ -333,7 +333,6 @@ MOVED = {
     "pipeline.refinement.bundle_problem:BundleProblem.noise_factors": "pipeline._released.adjustment",
     "pipeline.refinement.bundle_problem:BundleProblem.surplus": "pipeline._released.adjustment",
     "pipeline.refinement.bundle_problem:BundleProblem.try_step": "pipeline._released.adjustment",
-    "pipeline.refinement.flight.error_model:shows_scale_drift": "pipeline._released.adjustment",
     "pipeline.refinement.control.datum_shift:check_shift": "pipeline._released.functions",
     "pipeline.refinement.control.reference_surface:LOOSE_M": "pipeline.refinement.control.reference_surface:LOOSE_STEPS",
     "pipeline.refinement.control.registration:register_part": "pipeline._released.reference_shift",

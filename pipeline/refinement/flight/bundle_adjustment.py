@@ -45,6 +45,7 @@ from pipeline.refinement.flight.error_model import (
     hold_open_tilt,
     scale_mode,
     shift_modes,
+    shows_scale_drift,
     tilt_modes,
     with_possible_drift,
 )
@@ -100,9 +101,12 @@ def adjust_flight(
     inputs = replace(inputs, tracks=[shard for shard in inputs.tracks if shard.frames])
     if not (inputs.tracks or inputs.control or inputs.reference):
         return logged_flight(inputs.log, inputs.near)
-    design = _free_plan(_build(inputs, options, run, threads))
+    design = _build(inputs, options, run, threads)
     with _explain_singular_equations():
         solution = solve_with_variance_components(design.problem, design.steps)
+        if shows_scale_drift(solution.problem, solution.state, require(solution.of_matches)):
+            design = _free_plan(design)
+            solution = solve_with_variance_components(design.problem, design.steps)
         fit = None
         if inputs.reference:
             design, solution, fit = _tie_to_surface(inputs, design, solution)

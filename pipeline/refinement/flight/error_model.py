@@ -17,7 +17,7 @@ from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.poses import PoseCovariances
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
-from pipeline.refinement.flight._network import AdjustmentState
+from pipeline.refinement.flight._network import TINY, AdjustmentState
 from pipeline.refinement.flight.bundle_problem import BundleProblem
 from pipeline.refinement.flight.focal_length import TAG_SIGMA, is_determined
 from pipeline.refinement.flight.systematic_errors import BORESIGHT, DRIFTS
@@ -189,6 +189,36 @@ def choose_slack(problem: BundleProblem) -> Floats:
     has_positions = np.broadcast_to(problem.measured, (problem.n_frames, 6))[:, 3].any()
     slack = 1.0 if has_positions else problem.options.initial_plan_slack
     return np.array([1.0, 1.0, 1.0, slack, slack, 1.0])
+
+
+def shows_scale_drift(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> bool:
+    """Whether the matches would stretch one end of a map against the other, if its plan were free. One step tells."""
+    slack = choose_slack(problem)
+    if slack.max() == 1.0:
+        return False
+    step = replace(problem, own_sigma=problem.own_sigma * slack).linear_step(state, of_matches)
+    held_m = state.placed.centre
+    free_m = held_m + np.stack([step[frame][3:] for frame in range(problem.n_frames)])
+    return _measure_scale_drift(held_m, free_m) > problem.options.scale_drift_sigmas
+
+
+def _measure_scale_drift(before_m: Floats, after_m: Floats) -> float:
+    """The change of scale across successive centres (n, 3), in sigmas; 0 if they are too few to show one.
+
+    The stretch of each baseline is fitted by a plane over the map. Single photos that move do not fit it.
+    """
+    lengths_m = np.linalg.norm(np.diff(before_m, axis=0), axis=1)
+    stretches_m = np.linalg.norm(np.diff(after_m, axis=0), axis=1) - lengths_m
+    middles_m = 0.5 * (before_m[1:, :2] + before_m[:-1, :2])
+    plane = np.column_stack([np.ones(len(middles_m)), middles_m - middles_m.mean(axis=0)])
+    design = lengths_m[:, None] * plane
+    redundancy = len(design) - design.shape[1]
+    if redundancy <= design.shape[1]:
+        return 0.0
+    fitted_m = design @ np.linalg.lstsq(design, stretches_m, rcond=None)[0]
+    uniform_m = lengths_m * (lengths_m @ stretches_m) / (lengths_m @ lengths_m)
+    sigma_m = np.linalg.norm(stretches_m - fitted_m) / np.sqrt(redundancy)
+    return float(np.linalg.norm(fitted_m - uniform_m) / max(sigma_m, TINY))
 
 
 def tilt_modes(problem: BundleProblem, state: AdjustmentState, turns_rad: Floats) -> ErrorModes:

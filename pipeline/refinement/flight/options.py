@@ -44,7 +44,8 @@ class AdjustmentOptions:
     # Without measured positions, the initial ones keep the map in place. In plan, their sigma is so many times larger,
     # or the map would keep the scale drift of an uncalibrated lens. Their heights stay as firm, against doming.
     initial_plan_slack: float = rule(10.0, off=1.0)
-    scale_drift_sigmas: float = 2.0  # Has no effect; only for released programs
+    # That slack acts only if the scale would drift by so many sigmas. Elsewhere it lets weak photos go.
+    scale_drift_sigmas: float = rule(2.0, off=-1.0)
     # Without a logged tilt, a camera that keeps its roll while it turns shows the vertical.
     level_images: bool = rule(True, off=False)
     # Sigma of a camera's turn while a rolling shutter reads it, as a share of the noise of its attitude.

@@ -9,6 +9,7 @@ from pipeline.engine.facts import IngestFacts, OverruledPoses, RefineFacts, RunF
 from pipeline.engine.remarks import find_overruled
 from pipeline.geometry.poses import CameraPose
 from pipeline.refinement.flight._final_checks import find_contested_frames, restore_log
+from pipeline.refinement.flight.error_model import _measure_scale_drift
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS
 from pipeline.refinement.flight.refined_flight import RefinedFlight
 from pipeline.refinement.pair.refined_pair import RefinedFrame
@@ -65,6 +66,15 @@ def test_level_images_outweigh_sloping_heights():
 def test_a_map_without_positions_does_not_keep_the_scale_drift_of_its_initial_poses():
     assert abs(free_flights.drift_of_free_walk()) < 0.02
     assert free_flights.drift_of_free_walk(replace(DEFAULT_OPTIONS, initial_plan_slack=1.0)) > 0.05
+
+
+def test_a_scale_that_grows_along_a_path_is_a_drift_and_one_photo_that_moves_is_none():
+    rng = np.random.default_rng(0)
+    steps = np.tile([10.0, 0.0, 0.0], (20, 1)) + rng.normal(0.0, 0.5, (20, 3))
+    before = np.cumsum(steps, axis=0)
+    grown = np.cumsum(steps * np.linspace(0.97, 1.03, 20)[:, None], axis=0) + rng.normal(0.0, 0.01, (20, 3))
+    assert _measure_scale_drift(before, grown) > 10.0
+    assert _measure_scale_drift(before, before + np.outer(np.arange(20) == 19, [4.0, 0.0, 0.0])) < 3.0
 
 
 @pytest.mark.slow

@@ -104,13 +104,27 @@ def _find_foot(crs: CRS) -> float | None:
 
 def describe_errors(points: PointDataset, scale: ScaleErrors, tables: Iterable[pa.Table]) -> Entry:
     """What the sigma of a volume needs; `tables` have the `PLACE_SIGMAS` of the points, or of a sample."""
-    usual = [[np.median(table.column(name).to_numpy()) for name in PLACE_SIGMAS] for table in tables]
     return asdict(scale) | {
         "correlation_m": points.correlation_m,
         # In the unit of the CRS, without its scale factor: that would shift the page's cells against the command's.
         "correlation": float(points.correlation_m / metres_per_unit(points.crs)[0]),
-        "place_m": np.nanmedian(usual, axis=0).tolist(),
+        "place_m": _find_usual_sigmas(tables),
     }
+
+
+def _find_usual_sigmas(tables: Iterable[pa.Table]) -> list[float]:
+    """Each table counts by its points: a map may have more tiles with a few far points than full ones."""
+    medians = []
+    counts = []
+    for table in tables:
+        median = [np.median(table.column(name).to_numpy()) for name in PLACE_SIGMAS]
+        if np.isfinite(median).all():
+            medians.append(median)
+            counts.append(table.num_rows)
+    if not counts:
+        return [np.nan] * len(PLACE_SIGMAS)
+    usual = np.quantile(medians, 0.5, axis=0, weights=np.array(counts), method="inverted_cdf")
+    return [float(sigma_m) for sigma_m in usual]
 
 
 def list_surveyed(run: RunData, area: shapely.Geometry | None = None) -> list[Entry]:

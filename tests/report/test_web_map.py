@@ -8,16 +8,18 @@ import time
 from contextlib import ExitStack
 from functools import partial
 from http.server import SimpleHTTPRequestHandler
+from types import SimpleNamespace
 
 import numpy as np
 import pandas as pd
+import pyarrow as pa
 import pypdfium2
 import pytest
 import rasterio
 import shapely
 import trimesh
 from PIL import Image
-from pyproj import Geod, Transformer
+from pyproj import CRS, Geod, Transformer
 
 from pipeline.engine.work import Work
 from pipeline.exports import files
@@ -555,3 +557,11 @@ def test_the_shadow_of_a_wall_counts_as_in_the_command(sparse, tmp_path):
     assert found["values"][0] == pytest.approx(wanted.volume_m3, abs=1e-3)
     # The page rounds the sigmas of the cells to a millimetre.
     assert found["sigmas"][0] == pytest.approx(wanted.sigma_m3, rel=0.03)
+
+
+def test_tiles_with_a_few_far_points_do_not_decide_the_sigma_of_a_place():
+    near = pa.table(dict.fromkeys(PLACE_SIGMAS, np.full(100, 0.5)))
+    far = pa.table(dict.fromkeys(PLACE_SIGMAS, np.full(2, 9.0)))
+    unknown = pa.table(dict.fromkeys(PLACE_SIGMAS, np.full(500, np.nan)))
+    points = SimpleNamespace(correlation_m=0.0, crs=CRS("EPSG:32617"))
+    assert describe_errors(points, EXACT, [far, near, unknown, far])["place_m"] == [0.5, 0.5]

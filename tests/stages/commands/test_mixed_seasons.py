@@ -203,16 +203,17 @@ def test_a_backup_beside_the_dataset_stays(changed, tmp_path):
 
 
 def test_photos_of_a_later_day_make_a_new_flight(small_flight, tmp_path):
-    write_flight(tmp_path / "cards/sd/100MEDIA", small_flight / "photos", month=5)
+    write_flight(tmp_path / "cards/sd/100MEDIA", small_flight / "photos", month=5, count=3)
     (tmp_path / "season.toml").write_text(STAGES)
     succeed(tmp_path)
-    write_flight(tmp_path / "cards/sd/101MEDIA", small_flight / "photos", month=6)
-    assert "left out 4 photos of 2024-05-01" in succeed(tmp_path).stderr
+    # The same pictures would be copies.
+    write_flight(tmp_path / "cards/sd/101MEDIA", small_flight / "photos", month=6, count=3, first=3)
+    assert "left out 3 photos of 2024-05-01" in succeed(tmp_path).stderr
     held = check_datasets(tmp_path)
     assert [(row["first_time"].month, row["last_time"].month) for row in held] == [(5, 5), (6, 6)]
 
     blend = epitransfer("run", "--photos", tmp_path / "cards/sd", "--out", tmp_path / "blend", "--to", "fuse")
-    assert "weeks apart: 4 photos up to 2024-05-01, and 4 from 2024-06-01" in " ".join(blend.stderr.split())
+    assert "weeks apart: 3 photos up to 2024-05-01, and 3 from 2024-06-01" in " ".join(blend.stderr.split())
     assert epitransfer("collect", tmp_path / "blend", "--to", tmp_path / "dataset").returncode == 0
     assert held[0] in list_held(tmp_path)
 

@@ -495,7 +495,8 @@ def check_outline(page, run, centre, saved, *, has_other=True):
 def check_model(page, size):
     viewer, (x, y) = "document.querySelector('model-viewer')", np.divide(size, 2).tolist()
     page.press("turn")
-    page.tab.wait_for(f"{viewer}?.loaded")
+    # It is `loaded` earlier, while its poster still takes the mouse.
+    page.tab.wait_for(f"{viewer}?.modelIsVisible")
     before = page.tab.value(f"{viewer}.getCameraOrbit().radius")
     for kind, shift in (("mousePressed", 0), ("mouseMoved", 80), ("mouseReleased", 80)):
         page.tab.ask("Input.dispatchMouseEvent", type=kind, x=x + shift, y=y, button="left", buttons=1, clickCount=1)

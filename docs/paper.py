@@ -25,7 +25,7 @@ from pipeline.evaluation.baseline_models import BASELINES, find_model_folder
 from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.report.error_figures import sensitivity_figures
 from pipeline.report.figures import DEPTH_COLORMAP, DIVERGING_COLORMAP, Figure
-from pipeline.report.photo_figures import degeneracy_figures, epipole_figures, overlay_rows
+from pipeline.report.photo_figures import degeneracy_figures, draw_masked, find_epipole, overlay_rows
 from pipeline.report.run_data import RunData
 from pipeline.simulation.site import COMPOUND_CRS, UNDULATION_M
 from stages.runs.registry import STAGES
@@ -48,6 +48,17 @@ EXAMPLE_SETTINGS = (
     "--set=score.control_height_datum=navd88",
 )
 """The protocol is for any country, so it has none of them."""
+
+
+def epipole_figures(run: RunData) -> list[Figure]:
+    """The masked depths of the pair with the most depths among those whose epipole lies in the photo."""
+    kept = {
+        (file, pair_id): count
+        for file, counts in run.depth_counts.items()
+        for (frame_id, pair_id, method, reason), count in counts.items()
+        if method == run.published_method and not reason and find_epipole(run, frame_id, pair_id) is not None
+    }
+    return draw_masked(run, *max(kept, key=kept.__getitem__)) if kept else []
 
 
 def _choose_networks() -> dict[str, object]:

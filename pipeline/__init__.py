@@ -1,5 +1,1 @@
 """The library the stages are made of, one kind of data in each room. Never imports stages."""
-
-from pipeline._released import finder
-
-finder.install()

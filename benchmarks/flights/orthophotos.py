@@ -34,7 +34,7 @@ from pipeline.images.reading import read_colour
 from pipeline.rasters.geotiff import Band, RasterTile, write_cog
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.ortho.drape import Drape, enclose
-from pipeline.rasters.ortho.views import outline_site
+from pipeline.rasters.ortho.views import outline_surface
 from pipeline.report.run_data import RunData
 from stages.runs.registry import STAGES
 from stages.runs.results import open_points
@@ -135,7 +135,7 @@ def speed(path: Path, out: Path, oty: str, photos: int | None) -> dict[str, obje
     transform, points = run.map_frame.transform, open_points(path, dense=None)
     ours = write(out, flight, points, transform)
     surface = open_surface(RunFolder(path), points, work := Work())
-    site = outline_site(flight, transform, points, surface.relief)
+    site = outline_surface(flight, transform, points, surface, work)
     grid = Grid.covering(enclose(site.grid, site.overlap > 0.0).box, site.spacing)
     surface.prepare(work)
     drape = Drape.from_surface(surface.read(grid), site.units_m[0], grid, site.relief)

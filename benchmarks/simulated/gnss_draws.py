@@ -24,7 +24,7 @@ from benchmarks.rules.suite import Figures, run_command
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard
-from pipeline.refinement.flight.bundle_adjustment import AdjustmentInputs, adjust_flight, refine_flight
+from pipeline.refinement.flight.bundle_adjustment import AdjustmentInputs, adjust_flight
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
 from pipeline.simulation.example import SyntheticFlight
@@ -32,6 +32,7 @@ from pipeline.simulation.flight import FORWARD, NO_ERRORS, Trajectory, simulate_
 from pipeline.simulation.renderer import CAMERA
 from pipeline.simulation.site import FLIGHT_HEADING_RAD, Site, enu_from_flight_axes
 from pipeline.steps import _refine_modes
+from tests.support.shortcuts import refine_flight
 from tests.support.truth.flight_errors import Redraw, compare_depths
 from tests.support.truth.flight_truth import FlightTruth
 from tests.support.truth.receiver_errors import RECEIVERS, measure_scale

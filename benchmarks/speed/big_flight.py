@@ -28,8 +28,8 @@ from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
 from pipeline.geometry.rotations import enu_from_cam
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, tracks_by_ref
-from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
+from tests.support.shortcuts import refine_flight
 
 FRAMES, PER_STRIP, STEP_M, BESIDE_M, ABOVE_M, SPEED_M_S = 2000, 100, 8.0, 25.0, 60.0, 4.0
 NOISE_PX, WRONG, POINTS_PER_PAIR = 0.05, 0.02, 400

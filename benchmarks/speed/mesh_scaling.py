@@ -17,9 +17,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from benchmarks.support.measured import peak_memory_mib
 from pipeline.engine.executors import limit_threads
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.runner import peak_memory_mib
 from pipeline.engine.work import Work
 from pipeline.exports.formats import find_format
 from pipeline.flight import Flight

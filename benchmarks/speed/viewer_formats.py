@@ -18,8 +18,8 @@ from tempfile import TemporaryDirectory
 import cv2
 import numpy as np
 
+from benchmarks.support.measured import peak_memory_mib
 from pipeline.engine.executors import limit_threads
-from pipeline.engine.runner import peak_memory_mib
 from pipeline.engine.work import Work
 from pipeline.exports.formats import find_format
 from pipeline.geodesy.crs import output_transform

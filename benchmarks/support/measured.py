@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import subprocess
 import time
 from collections.abc import Sequence
@@ -69,3 +70,9 @@ def measured(command: Sequence[str | Path], log: Path, *, check: bool = True) ->
         last = log.read_text(encoding="utf-8", errors="replace")[-2000:]
         raise RuntimeError(f"{command[0]} ended with {process.returncode}:\n{last}")
     return Cost(wall, processes.cpu_s, processes.peak_mib, process.returncode)
+
+
+def peak_memory_mib() -> float:
+    """Peak resident memory of this process and its finished workers."""
+    usage_kib = (resource.getrusage(who).ru_maxrss for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
+    return max(usage_kib) / 1024.0

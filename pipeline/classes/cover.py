@@ -47,11 +47,6 @@ class _Shapes:
     is_foliage: Bools  # Green points of the coarse sweep, which are too far apart to show scatter or contrast
 
 
-def find_cover(cells: CellFeatures, options: ClassOptions) -> AnyArray:
-    """(rows, columns) the class that is seen above the ground. All vegetation counts as high."""
-    return judge_cover(cells, options).of_cells
-
-
 def judge_cover(cells: CellFeatures, options: ClassOptions) -> Cover:
     """Finds the buildings first, then the trees, then the small plants."""
     is_raised = cells.is_known & (cells.height_m > GROUND_M)

@@ -20,14 +20,12 @@ class ClassOptions:
     roof_scatter_m: float = 0.04
     # Matching adds this share of a point's sigma. Neighbours share the rest.
     scatter_sigmas: float = rule(0.5, off=0.0)
-    steepest_roof: float = 1.8  # Has no effect; only for released programs
     # Cars are lower. So is what counts as the noise of the ground.
     lowest_roof_m: float = 2.0
     # A crown is smooth on smaller patches by chance.
     least_face_m2: float = rule(4.0, off=0.0)
     # A terrace is a plane within this radius. A thicket is smooth too, but only within a smaller one.
     green_plane_radius_m: float = 1.25
-    green_plane_share: float = 0.2  # Has no effect; only for released programs
     # In coarser cells, few planes fit on a roof. There, all that is high and not green is a roof.
     coarsest_face_cell_m: float = rule(0.75, off=inf)
     # Eaves, parapets and dormers are rough up to this distance from a face.

@@ -31,11 +31,6 @@ _SURVEYED_FILES, _SURVEYED_PAIRS, _SURVEYED_MATCHES = 6, 30, 100
 _Item = TypeVar("_Item")
 
 
-def estimate_shards(parts: Sequence[tuple[Path, DepthInputs]]) -> pa.Table:
-    """The depths of all inliers in some files, from `DepthInputs.subset`."""
-    return _join_tables(DEPTHS, [estimate_frames([file], inputs)[0] for file, inputs in parts])
-
-
 def estimate_frames(
     files: Sequence[Path], inputs: DepthInputs, photos: RecentPhotos[Any] | None = None
 ) -> tuple[pa.Table, pa.Table]:

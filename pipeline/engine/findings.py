@@ -63,7 +63,6 @@ _USUAL_PLACEMENT = 0.01  # sigma of the scale, and of the tilt in rad; more move
 DOUBTFUL_SIGMAS = 3.0  # chance does not explain three sigmas at half of the points
 _WRONG_SURVEY_SIGMAS = 6.0  # a survey that is a little worse than stated does not explain six
 _WRONG_SURVEY_ERROR = 0.01  # of the distance; a map with smaller errors still serves many purposes
-MOST_FAR_CHECKPOINTS = 0.0  # Has no effect; only for released programs
 _LEAST_WITHIN_TWO_SIGMAS = 0.9045  # of the errors against a reference: 95 %, less what one flight's sample explains
 # Of the errors of one part: with fewer, they are over twice their sigmas. One flight has only one tilt and one dome, so
 # it need not reach 95 %.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -370,14 +369,3 @@ def _output_entry(digests: FileDigests, work: Path, name: str) -> dict[str, Any]
         entry["rows"] = sum(pq.read_metadata(file).num_rows for file in tables)
         entry["table_version"] = schema.version
     return entry
-
-
-def peak_memory_mib() -> float | None:
-    """Peak resident memory of this process and its finished workers; None on Windows, which does not tell."""
-    if sys.platform == "win32":
-        return None
-    import resource  # noqa: PLC0415 - missing on Windows
-
-    unit = 1024.0 if sys.platform != "darwin" else 1024.0**2
-    usage = (resource.getrusage(who).ru_maxrss for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
-    return round(max(usage) / unit, 1)

@@ -11,7 +11,6 @@ from typing import Annotated, Any, Literal, TypeVar
 import pyarrow as pa
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
-from pipeline.engine._datasets import map_to_dataset
 from pipeline.engine.config import MAX_FAILED_SHARE, Configuration, is_path_field
 from pipeline.engine.digests import FileDigests
 from pipeline.engine.executors import Executor
@@ -22,7 +21,7 @@ from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import RunFolder, output_name
 from pipeline.engine.tables import read_table, write_batches, write_table
 from pipeline.engine.versions import installed_versions
-from pipeline.engine.work import Item, Work
+from pipeline.engine.work import Work
 from schemas import TABLES
 
 # A distance in metres, or the one that `pair` finds for the flight.
@@ -240,24 +239,6 @@ class Context(Work):
     def record_item_counts(self, total: int, failed: int) -> None:
         """Sets the number of items, and of those without a result."""
         self.items = {"total": total, "failed": failed}
-
-    def map_to_dataset(
-        self,
-        name: str,
-        function: Callable[[Sequence[Item]], pa.Table],
-        items: Iterable[Item],
-        *,
-        shard: int,
-        label: str,
-        here: bool = False,
-        total: int | None = None,
-    ) -> None:
-        """As `map`, but writes each result as one part of the output dataset `name`.
-
-        Parts finished by an interrupted run are kept.
-        """
-        folder = self.output_path(name)
-        map_to_dataset(self, folder, name, function, items, shard=shard, label=label, here=here, total=total)
 
 
 def read_setting_part(configuration: Configuration, key: str, digests: FileDigests) -> tuple[str, Any]:

@@ -194,12 +194,6 @@ class PointCloud:
             self.p_in_enu_m[rows], self.covariance[rows], self.correlated, frame_id, labels, local_m, shape_m
         )
 
-    def best_seen_from(self, frame_id: str, centre_in_enu_m: Floats, max_range_m: float) -> Bools:
-        """(n,) whether a frame has the best view of a point, and its camera is within the range."""
-        out: Bools = np.asarray(self.frame_id == frame_id)
-        out[out] = np.linalg.norm(self.p_in_enu_m[out] - centre_in_enu_m, axis=1) <= max_range_m
-        return out
-
 
 def m3c2_metrics(parts: Sequence[RandomSample]) -> dict[str, Any] | None:
     """The entry `m3c2_ep` of metrics.json, from `m3c2_distances` of several shards; None without core points."""
@@ -365,24 +359,6 @@ class CloudSums:
             "n_reference": len(missed),
             "n_unobserved": self.n_unobserved,
         }
-
-
-def compare_with_reference(
-    points_in_enu_m: Floats,
-    own: Bools,
-    reference_in_enu_m: Floats,
-    seen_in_enu_m: Floats,
-    spacing_m: float,
-    *,
-    from_above: bool,
-) -> CloudSums:
-    """The sums of one shard of frames.
-
-    `points_in_enu_m` and `reference_in_enu_m` are all fused points and returns near the frames; `own` marks the points
-    of this shard. `seen_in_enu_m` are the returns that its frames see, and may contain duplicates.
-    """
-    near = NearbyReturns(reference_in_enu_m, spacing_m, None, math.inf)
-    return _compare(points_in_enu_m, own, near, seen_in_enu_m, from_above=from_above)
 
 
 def _compare(

@@ -286,14 +286,6 @@ class Scores:
     by_class: list[RandomSample] = field(default_factory=list)  # one per shard; empty if the returns have no classes
 
 
-def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
-    """Scores some frames; with a shift, first with it, then without it. Both exclude control points.
-
-    The scores of the `registered` map come last.
-    """
-    return _score_near(job, views, job.reference.near_frames(views))
-
-
 def _score_near(job: ScoringJob, views: Sequence[FrameView], near: NearbyReturns | DepthImages) -> list[Scores]:
     if job.mounting_covariance is not None:
         views = [replace(view, covariance=job.mounting_covariance) for view in views]

@@ -25,20 +25,16 @@ from laspy.vlrs.vlrlist import VLRList
 from pyproj import CRS
 from pyproj.exceptions import CRSError
 
-from pipeline.classes.codes import PointClass
 from pipeline.classes.points import Classifier, leave_unclassified
 from pipeline.engine.verdict import Judgement, verdict_fields
 from pipeline.engine.work import Work
 from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import extra_decimals, has_map_axes, metres_per_unit
-from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
+from pipeline.geometry.arrays import Floats, Ints
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.octree import NodeKey, Octree, append_records
 from pipeline.points.selection import map_tables
 from pipeline.readers.gps_time import GPS_EPOCH, LEAP_DAYS
-
-GroundTest = Callable[[pa.Table], Bools]
-"""Which points of a table lie on the ground. The writers still take it as `is_ground`, in place of `classify`."""
 
 SCALE_M = 0.001
 
@@ -75,7 +71,6 @@ def write_las(
     *,
     compressed: bool,
     classify: Classifier = leave_unclassified,
-    is_ground: GroundTest | None = None,
     verdict: Judgement | None = None,
     work: Work | None = None,
     plain: bool = False,
@@ -89,7 +84,6 @@ def write_las(
     if compressed:
         header.vlrs.append(LasZipVlr(coding.record_data()))
         header.set_compressed(True)
-    classify = partial(_classify_ground, is_ground) if is_ground else classify
     pack = partial(
         _pack_chunk,
         _header(points, plain=plain),
@@ -112,12 +106,6 @@ def write_las(
         file.seek(0)
         header.write_to(file, ensure_same_size=True)
         file.write(struct.pack("<q", table_start) * compressed)
-
-
-def _classify_ground(is_ground: GroundTest, table: pa.Table) -> tuple[AnyArray, Singles]:
-    classes, height_m = leave_unclassified(table)
-    classes[is_ground(table)] = PointClass.GROUND
-    return classes, height_m
 
 
 def _pack_chunk(
@@ -230,13 +218,11 @@ def write_copc(
     path: Path,
     *,
     classify: Classifier = leave_unclassified,
-    is_ground: GroundTest | None = None,
     verdict: Judgement | None = None,
 ) -> None:
     """Writes a dataset as cloud-optimised LAZ: an octree in which each level adds detail."""
     # Only an error of this process says how to install it.
     importlib.import_module("copclib")
-    classify = partial(_classify_ground, is_ground) if is_ground else classify
     header = _header(points)
     low, high = _round_bounds(points, header)
     depth = int(np.clip(np.ceil(0.5 * np.log2(points.rows / _BRANCH_POINTS)), 0, _DEEPEST_BRANCH))

@@ -39,16 +39,8 @@ def read_exposure_marks(photos: Sequence[str]) -> tuple[list[MarkFile], list[str
     return files, empty
 
 
-def read_photos(context: Work, photos: Sequence[str], calibration: CameraCalibration | None) -> list[PhotoRecord]:
-    """Reads the tags of photos; a calibration replaces those of the camera."""
-    records, left_out = select_photos(read_all_lenses(context, photos, calibration))
-    if left_out:
-        context.warn(left_out)
-    return records
-
-
 def read_all_lenses(context: Work, photos: Sequence[str], calibration: CameraCalibration | None) -> list[PhotoRecord]:
-    """As `read_photos`, but each file is a photo of its own."""
+    """Reads the tags of each file as a photo of its own; a calibration replaces those of the camera."""
     work = partial(_read_photo_shard, calibration, context.cache)
     files = copy_remote_files(context, [*photos, *find_sidecars(photos)])[: len(photos)]
     parts = context.map(work, files, shard=_SHARD, label="photos")

@@ -12,8 +12,8 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.flight import OFFSET_SIGMAS
-from pipeline.geodesy.enu import AUTO_DATUM, EnuFrame
-from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, TAKEOFF, GeoidSetting
+from pipeline.geodesy.enu import EnuFrame
+from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, TAKEOFF
 from pipeline.geometry.arrays import AnyArray
 from pipeline.geometry.rotations import (
     ENU_FROM_NED,
@@ -21,17 +21,16 @@ from pipeline.geometry.rotations import (
     gimbal_angles,
     rotation_from_quaternion,
 )
-from pipeline.georeferencing._located_photos import LocatedPhotos, locate_photos
+from pipeline.georeferencing._located_photos import LocatedPhotos
 from pipeline.georeferencing._logged_flight import Frame
 from pipeline.georeferencing.camera_clock import LOCAL_TIME_SOURCES
-from pipeline.georeferencing.exposure_marks import MarkAssignment, MarkFile, assign_marks
+from pipeline.georeferencing.exposure_marks import MarkAssignment, MarkFile
 from pipeline.georeferencing.log_streams import ClockFit, LogStreams, clock_problem
 from pipeline.georeferencing.photo_heights import PhotoHeights, best_height_datum
 from pipeline.readers.files import relative_to
 from pipeline.readers.flight_log import AttitudeStream, LocalPoseStream, PositionStream
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration
 from pipeline.readers.photos.photo_records import PhotoRecord
-from pipeline.readers.photos.pose_accuracy import LoggedSigmas
 from schemas import CAMERAS, CLOCKS, FRAMES, TRACKS
 
 # Photo clocks are set by hand or by the last GPS fix.
@@ -72,36 +71,6 @@ class IngestTables:
     world: str
     records: Sequence[PhotoRecord] = ()  # As in `frames`
     warnings: tuple[str, ...] = ()  # About datums and heights
-
-
-def build_tables(
-    records: Sequence[PhotoRecord],
-    marks: Sequence[MarkFile],
-    *,
-    root: str,
-    height_datum: str,
-    geoid: GeoidSetting,
-    clock_offset_s: float = 0.0,
-    local_sigmas: LoggedSigmas | None = None,
-    log_clocks: Sequence[Mapping[str, Any]] = (),
-    assignment: MarkAssignment | None = None,
-    position_datum: str = AUTO_DATUM,
-    position_epoch: float | None = None,
-    as_read: Sequence[PhotoRecord] = (),
-) -> IngestTables:
-    """Builds the tables from photos, their exposure marks and the clocks of the logs; `as_read` has their tags."""
-    located = locate_photos(
-        records,
-        assignment or assign_marks(records, marks, clock_offset_s),
-        root=root,
-        height_datum=height_datum,
-        geoid=geoid,
-        clock_offset_s=clock_offset_s,
-        local_sigmas=local_sigmas,
-        position_datum=position_datum,
-        position_epoch=position_epoch,
-    )
-    return tabulate_log(located, select_logged_records(records, as_read), marks, root, clock_offset_s, log_clocks)
 
 
 def select_logged_records(records: Sequence[PhotoRecord], as_read: Sequence[PhotoRecord]) -> list[PhotoRecord]:

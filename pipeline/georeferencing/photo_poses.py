@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
 from typing import Any
@@ -44,7 +44,6 @@ from pipeline.georeferencing.camera_pose import check_gimbal_against_mount
 from pipeline.georeferencing.clock_choice import (
     ClockCandidate,
     ClockChoice,
-    PairErrors,
     choose_clock,
     describe_clock,
     name_owner,
@@ -88,9 +87,6 @@ class GeoreferencedPhotos:
     logs: Sequence[LogStreams]
     stamps: Mapping[str, LogStamp]  # times of images that come from a log, by location
     clock_offset_s: float | None  # from the user
-    correct_clock: Callable[[PhotoTimes, LogStreams, ClockMatch], ClockMatch] | None = (
-        None  # only for released programs
-    )
     clocks: list[Mapping[str, Any]] = field(default_factory=list)  # rows of the table `clocks` for the cameras
     notes: dict[str, None] = field(default_factory=dict)
     # Exposures without a photo and photos without a file, for the manifest
@@ -98,7 +94,6 @@ class GeoreferencedPhotos:
     used: set[str] = field(default_factory=set)  # logs that gave an image a pose
     marks: Mapping[str, ExposureMark] = field(default_factory=dict)  # by location of the photo
     unplaced: set[str] = field(default_factory=set)  # photos whose problem says why no log placed them
-    pair_errors: PairErrors | None = None  # only for released programs
     sound_clocks: dict[str, None] = field(default_factory=dict)  # a sentence on each; `notes` has the doubtful ones
     positions_of: PositionsOf = "auto"
     as_read: dict[str, PhotoRecord] = field(default_factory=dict)
@@ -292,7 +287,7 @@ class GeoreferencedPhotos:
     ) -> ClockChoice:
         if not candidates:
             return ClockChoice(())
-        choice = choose_clock(photos, candidates, logs, expected, self.pair_errors)
+        choice = choose_clock(photos, candidates, logs, expected)
         if not choice.has_rivals or self.matches is None or (pairs := self._find_matches(photos)) is None:
             return choice
 
@@ -311,8 +306,6 @@ class GeoreferencedPhotos:
         return match if has_seconds and abs(corrected.offset_s - match.offset_s) <= _RIGHT_OFFSET_S else corrected
 
     def _correct_clock(self, photos: PhotoTimes, streams: LogStreams, match: ClockMatch) -> ClockMatch:
-        if self.correct_clock:
-            return self.correct_clock(photos, streams, match)
         if self.matches is None or not can_test_clock(streams, match):
             return match
         return refine_clock_offset(self._find_matches(photos) or (), streams, match)
@@ -401,9 +394,7 @@ def georeference(
     logs: Sequence[LogStreams],
     stamps: Mapping[str, LogStamp],
     clock_offset_s: float | None = None,
-    correct_clock: Callable[[PhotoTimes, LogStreams, ClockMatch], ClockMatch] | None = None,
     marks: Mapping[str, ExposureMark] | None = None,
-    pair_errors: PairErrors | None = None,
     positions_of: PositionsOf = "auto",
     matches: PhotoMatches | None = None,
     sortie_rule: SortieRule = "auto",
@@ -423,9 +414,7 @@ def georeference(
         logs,
         stamps,
         clock_offset_s,
-        correct_clock,
         marks=marks or {},
-        pair_errors=pair_errors,
         positions_of=positions_of,
         matches=matches,
     )

@@ -178,11 +178,6 @@ def warn_of_accurate_poses(found: Orientation, verdicts: Mapping[str, LogVerdict
         )
 
 
-def list_overruled(verdicts: Mapping[str, LogVerdict]) -> list[str]:
-    """Short phrases for the logged values that were wrong."""
-    return find_overruled(verdicts).describe()
-
-
 def suggest_mount(verdicts: Sequence[LogVerdict], mount: Mount) -> str:
     """The setting for the mount that the photos show; empty unless the stated one explains the wrong attitudes."""
     offsets = np.array([one.logged_from_true for one in verdicts if one.yaw and np.isfinite(one.off_deg)])

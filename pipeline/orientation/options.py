@@ -32,8 +32,6 @@ class OrientationOptions:
     twins_by_positions: bool = rule(True, off=False)
     # A replaced position, a zoom or a refusal of the log must beat the model with a right log and one lens.
     plain_model: bool = rule(True, off=False)
-    enough_links: int = 3  # Has no effect; only for released programs
-    second_look: bool = True  # Has no effect; only for released programs
     # Photos and parts that the model leaves over get larger features, and one photo warped to the other.
     second_pass: bool = rule(True, off=False)
     # That pass ends after this many rounds in a row that find no overlap. The best pairs come first, so it saves time.
@@ -65,7 +63,6 @@ class OrientationOptions:
     false_link_sigmas: float = rule(8.0, off=inf)
     # A pair is dropped if its rays miss each other by more under the initial poses, in pixels of a 640 px image.
     link_error_px: float = rule(2.0, off=inf)
-    misled_share: float = 0.04  # Has no effect; only for released programs
     # The log is of another flight if more than this share of the pairs contradict it, and photos end far from it.
     other_flight_share: float = rule(0.15, off=inf)
     # Positions do not place a model if they leave a larger sigma of its scale, as a share.

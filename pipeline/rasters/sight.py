@@ -30,11 +30,6 @@ class Obstacles:
         return np.isinf(followed)
 
 
-def find_hidden(reliefs: Sequence[Relief], places: Floats, eye: Floats) -> Bools:
-    """`Obstacles.hide` for a single eye."""
-    return Obstacles(reliefs).hide(places, eye)
-
-
 def _numbers(grid: Grid) -> tuple[float, float, float, int, int]:
     return float(grid.west), float(grid.north), float(grid.cell), int(grid.rows), int(grid.columns)
 

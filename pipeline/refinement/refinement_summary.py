@@ -79,7 +79,7 @@ def measure_refinement(pairs: pa.Table, flight: RefinedFlight | None) -> RefineF
         shared_errors=_label_parameters(flight.systematic_errors),
         observation_groups=list(flight.groups),
         log_noise=dict(flight.noise_factors),
-        self_check=CheckedSigmas.of(asdict(flight.check) | {"factor": 1.0}),
+        self_check=CheckedSigmas.of({"control": flight.check and asdict(flight.check)}),
         parts=flight.n_components,
         settled=flight.converged,
         frames_refined=sum(frame.refined for frame in flight.frames.values()),

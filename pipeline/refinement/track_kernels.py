@@ -299,18 +299,6 @@ def eliminate_depths(
     return information, by_cell, rows.residuals, cross, of_depth
 
 
-def offset_gradients(
-    rays: TrackRays, at: FramePoses, inverse_depth: Floats, scale: float, cross: Floats, of_depth: Floats,
-    by_pixel: Floats, cell: Ints, cells: int,
-) -> Floats:  # fmt: skip
-    """(cells, 2, p) gradients of the cost if all matched positions in a cell of src's image are off by 1 px.
-
-    `by_pixel` (m, 2, 2) leads from pixels to sigmas; `cross` and `of_depth` come from `eliminate_depths`.
-    """
-    rows = _linearise(rays, at, inverse_depth, scale)
-    return np.stack([_gradients(rays, rows, by_pixel[:, :, a], cross, of_depth, cell, cells) for a in (0, 1)], axis=1)
-
-
 def multiply(left: Floats, right: Floats) -> Floats:
     """Products of matrices (m, 2, 2) and (m, 2, c); several times faster than numpy's."""
     out = np.empty(right.shape)

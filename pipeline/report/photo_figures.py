@@ -305,27 +305,17 @@ def degeneracy_figures(run: RunData) -> list[Figure]:
                 scores[file, pair_id] = scores.get((file, pair_id), 0) + min(count, kept)
     if not scores:
         return []
-    return _draw_masked(run, *max(scores, key=scores.__getitem__))
+    return draw_masked(run, *max(scores, key=scores.__getitem__))
 
 
-def epipole_figures(run: RunData) -> list[Figure]:
-    """The same for the pair with the most depths among those whose epipole lies in the photo."""
-    kept = {
-        (file, pair_id): count
-        for file, counts in run.depth_counts.items()
-        for (frame_id, pair_id, method, reason), count in counts.items()
-        if method == run.published_method and not reason and _find_epipole(run, frame_id, pair_id) is not None
-    }
-    return _draw_masked(run, *max(kept, key=kept.__getitem__)) if kept else []
-
-
-def _draw_masked(run: RunData, file: Path, pair_id: str) -> list[Figure]:
+def draw_masked(run: RunData, file: Path, pair_id: str) -> list[Figure]:
+    """Where the depths of a pair were kept, and where they were rejected."""
     depths = read_table(file, "depths")
     depths = depths.filter(pc.equal(depths["pair_id"], pair_id))
     frame_id = depths["frame_id"][0].as_py()
     full = run.flight.cameras[frame_id].width, run.flight.cameras[frame_id].height
     ground = darkened_photo(_read_small_photo(run, frame_id), full)
-    epipole_px = _find_epipole(run, frame_id, pair_id)
+    epipole_px = find_epipole(run, frame_id, pair_id)
     about_epipole = "The epipole is beyond the photo." if epipole_px is None else "White cross: the epipole."
     figures = []
     for method, rows in rows_by_value(depths, "method").items():
@@ -345,8 +335,8 @@ def _draw_masked(run: RunData, file: Path, pair_id: str) -> list[Figure]:
     return figures
 
 
-def _find_epipole(run: RunData, frame_id: str, pair_id: str) -> Floats | None:
-    """Its pixel in the photo as taken; None if it lies beyond it."""
+def find_epipole(run: RunData, frame_id: str, pair_id: str) -> Floats | None:
+    """The pixel of a pair's epipole in the photo as taken; None if it lies beyond it."""
     pair = run.pairs.filter(pc.equal(run.pairs["pair_id"], pair_id))
     u, v = numpy_columns(pair, ("epipole_u", "epipole_v"))[0]
     camera = run.flight.cameras[frame_id]

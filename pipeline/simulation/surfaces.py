@@ -45,10 +45,6 @@ class NoiseTexture:
         tile: Singles = np.pad(octave / octave.std(), ((0, 1), (0, 1)), mode="wrap").astype(np.float32)
         return cls(tile, rng.uniform(0.0, _SAMPLES, (64, 2)), rng.random((4, _CELLS, _CELLS), np.float32))
 
-    def sample_wave(self, x_m: Floats, y_m: Floats, length_m: float, salt: int) -> Singles:
-        """Noise of one wavelength and unit variance at (n,) positions; `salt` selects independent noise."""
-        return self.sample_bands(x_m, y_m, np.zeros(len(x_m), np.float32), (length_m,), salt)
-
     def sample_bands(
         self, x_m: Floats, y_m: Floats, footprint_m: Singles, lengths_m: tuple[float, ...], salt: int
     ) -> Singles:

@@ -54,7 +54,6 @@ class DenseOptions:
     walls: bool = rule(True, off=False)
     # Walls are sought along rays that fall by at least this tangent. Along flatter ones, they cost time and precision.
     wall_slope: float = rule(0.5, off=0.0)
-    smallest_wall: int = 8  # Has no effect; only for released programs
     # A point needs this product of its support and the maps that confirm it. Few maps may share a wrong match.
     least_support: float = rule(0.4, off=0.0)
     # A depth with a larger sigma, as a share of it, has too little parallax to be checked, and gives no point.
@@ -63,7 +62,6 @@ class DenseOptions:
     smallest_patch: int = rule(24, off=0)
     # Where only two maps agree, repeated patterns give wrong patches of up to this number of samples.
     smallest_pair_patch: int = rule(150, off=0)
-    sure_support: float = 1.0  # Has no effect; only for released programs
     # Up to this number of points among those of a finer map are dropped: they are left because they differ from it.
     stray_points: int = rule(3, off=0)
     # Below this sine of the angle to a wall, samples lie far apart on it, so every map gives its points.
@@ -92,7 +90,6 @@ class DenseOptions:
     snap_radius_px: int = rule(6, off=0)
     # With several sources, an unconfirmed depth with less parallax, px, stays empty: it may move with the camera.
     far_px: float = rule(3.0, off=0.0)
-    edge_step: float = 0.08  # Has no effect; only for released programs
     # With several sources, a textured gap between different depths stays empty up to this radius, px: it is hidden.
     hidden_gap_px: float = rule(8.0, off=0.0)
     # With several sources, a depth with a larger own sigma, as a share, stays empty: other photos show it better.

@@ -51,11 +51,6 @@ def judge_comparison(before: Path, after: Path) -> Judgement | None:
     return join_judgements({"first flight": RunFolder(before).judgement, "second flight": RunFolder(after).judgement})
 
 
-def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
-    """Writes the changes into a new folder, and returns the content of its `changes.json`."""
-    return write_comparison(before, after, out)[0]
-
-
 def write_comparison(
     before: Path, after: Path, out: Path, *, with_site: bool = True, jobs: int = 1
 ) -> tuple[dict[str, Any], Judgement | None]:

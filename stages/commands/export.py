@@ -271,20 +271,6 @@ def check_export_crs(requests: list[ExportRequest], configuration: Configuration
     run_checks(*(partial(check, request) for request in requests))
 
 
-def run_exports(
-    folder: RunFolder, configuration: Configuration, *, jobs: int = 1, scheduler: str | None = None
-) -> list[Export]:
-    """Writes the files of a workflow that are missing, damaged or out of date. Replaces only what it wrote itself."""
-    from stages.runs.plan import lock_run  # noqa: PLC0415 - as above
-
-    done: dict[Path, Export] = {}
-    with lock_run(folder, configuration, jobs, scheduler) as plan:
-        requests = check_exports(folder, configuration)
-        add_exports(requests, done, plan)
-        plan.run()
-    return [done[request.to] for request in requests]
-
-
 def add_exports(
     requests: Sequence[ExportRequest], done: dict[Path, Export], plan: RunPlan, *, strict: bool = False
 ) -> None:

@@ -16,7 +16,7 @@ from pyproj import CRS
 from pipeline.engine.assessment import assess
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import InputError, UsageError, quote
-from pipeline.engine.executors import DaskExecutor, Executor, SerialExecutor
+from pipeline.engine.executors import DaskExecutor, Executor
 from pipeline.engine.export_settings import Product
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
@@ -58,12 +58,6 @@ def open_exporter(run: Path, jobs: int, scheduler: str | None, *, shows_unused: 
     with open_executor(run.absolute(), jobs, scheduler if run.is_dir() else None) as (executor, tasks):
         place = run.absolute() if scheduler else run
         yield Exporter(RunFolder(place, shows_unused=True) if shows_unused else place, executor, tasks)
-
-
-def export_report(request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
-    """Writes the PDF in this process, and returns a line on it."""
-    exporter = Exporter(provenance.run, SerialExecutor())
-    return exporter.write(request, overwrite=overwrite, renews=provenance.renews).summary
 
 
 def find_destination(folder: RunFolder, request: ExportRequest, *, renews: bool) -> Destination:

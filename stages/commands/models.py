@@ -28,7 +28,6 @@ from pipeline.matching.networks.weights import (
     weights_locations,
 )
 from stages.commands.json_output import format_json
-from stages.runs.earlier_settings import MATCHERS, NETWORKS
 
 AsJson = Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")]
 
@@ -99,9 +98,6 @@ def fetch(
 
 def _find_downloadable(name: str) -> KnownWeights:
     """The file of a matcher's preferred network, of a network, or with a name."""
-    if successor := {**MATCHERS, **NETWORKS}.get(name):
-        typer.echo(f"note: {name} is replaced by its successor {successor}", err=True)
-        name = successor
     network = NETWORKS_BY_MATCHER.get(name, (name,))[0]
     named = [known for known in KNOWN if network in {known.network, known.file}]
     if not named:

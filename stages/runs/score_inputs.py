@@ -43,7 +43,6 @@ from pipeline.evaluation.reference import (
     is_local,
     missing_reference_error,
 )
-from pipeline.evaluation.surveys import connect_heights
 from pipeline.flight import frame_covariances_from_table, numpy_column, relative_poses_from_table
 from pipeline.geodesy.conversion_record import (
     check_same_conversion,
@@ -67,7 +66,6 @@ from pipeline.readers.lidar.tile_sets import check_extents, read_stated_tile, re
 from pipeline.readers.lidar.tiles import LidarTile, read_tile
 from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.readers.text.known_lengths import surveyed_list
-from pipeline.steps._registration import register_points
 from stages.runs._own_exports import without_own_exports
 from stages.runs.loading import (
     find_control_points,
@@ -261,13 +259,6 @@ def read_tiles(
     return account
 
 
-def place_tiles(context: Context, tiles: tuple[LidarTile, ...], height_datum: str) -> LidarSurvey:
-    """Tiles with the frame and the geoid of a run; warns if their conversion could be more accurate."""
-    survey = connect_heights(context, _place_in_plan(context, tiles, height_datum))
-    _warn_of_conversions(context, survey)
-    return survey
-
-
 def _place_in_plan(context: Context, tiles: tuple[LidarTile, ...], height_datum: str) -> LidarSurvey:
     facts = load_map_facts(context)
     geoid = map_geoid(context.setting("ingest.geoid"), facts, context.setting("ingest.crs"))
@@ -301,13 +292,6 @@ def flight_height_datum(context: Context) -> str | None:
         datums = sorted(set(frames.filter(frames.column("usable")).column("height_datum").to_pylist()))
     check_datums(datums)
     return datums[0]
-
-
-def find_lidar_shift(
-    context: Context, reference: LidarReference, survey: LidarSurvey, views: Sequence[FrameView], sigma_m: float
-) -> ReferenceShift:
-    """The shift of the tiles to the points of a run; `sigma_m` is that of their heights."""
-    return register_points(context.input_path("points"), reference, survey, views, sigma_m, None).find_shift()
 
 
 def evaluate_control_points(

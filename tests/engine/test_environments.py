@@ -16,7 +16,6 @@ from pipeline.engine import digests, executors, storage
 from pipeline.engine.errors import MissingDependencyError, ResourceError
 from pipeline.evaluation import baseline_models
 from pipeline.readers import files
-from stages.commands import models
 from tests.support.servers.object_storage import storage_with
 
 PROJECT = Path(__file__).parents[2]
@@ -104,7 +103,6 @@ def test_earlier_names_and_places_of_models(tmp_path: Path, monkeypatch: pytest.
     (tmp_path / "zoedepth-kitti/config.json").touch()
     assert baseline_models.find_model_folder("zoedepth") == tmp_path / "zoedepth-kitti"
     assert baseline_models.find_repository("zoedepth-kitti") == "Intel/zoedepth-kitti"
-    assert {models._find_downloadable(name).file for name in ("xfeat-star", "lighterglue")} == {"xfeat.pt"}
 
 
 def test_versions_that_are_known_to_fail_cannot_be_installed() -> None:

@@ -25,7 +25,6 @@ from pipeline.evaluation.cloud_comparison import (
     FusedPointIndex,
     PointCloud,
     RandomSample,
-    compare_with_reference,
     core_points,
     cylinder_statistics,
     hash_rows,
@@ -42,6 +41,7 @@ from pipeline.geometry.arrays import Bools, Floats
 from pipeline.points.geoparquet import PointDataset, tile_table, write_dataset
 from pipeline.readers.lidar.tiles import read_covariances
 from tests.support.files.point_files import synthetic_columns, write_points
+from tests.support.shortcuts import compare_with_reference
 
 SPACING_M = 0.4
 FRAME = EnuFrame(37.5, -78.3, 120.0)
@@ -285,15 +285,6 @@ class TestRows:
         in_crs = transform.jacobian(np.zeros(3)) @ along_north @ transform.jacobian(np.zeros(3)).T
         assert abs(in_crs[0, 1]) > 0.02
 
-    def test_points_belong_to_the_frame_of_their_best_view(self, tmp_path: Path) -> None:
-        self.write(tmp_path / "points", local_output_transform("local"), self.P, self.COVARIANCE)
-        near = FusedPointIndex.from_folder(tmp_path / "points", LOCAL_FRAME).near_cameras(np.zeros((1, 3)), 20.0)
-        centres = np.array([[0.0, 0.0, 8.0], [0.0, 0.0, 8.0]])
-        mine = near.best_seen_from("f0", centres[0], 8.0) | near.best_seen_from("f2", centres[1], 8.0)
-        close = np.linalg.norm(near.p_in_enu_m - centres[0], axis=1) <= 8.0
-        np.testing.assert_array_equal(mine, np.isin(near.frame_id, ["f0", "f2"]) & close)
-        assert 0 < mine.sum() < close.sum() < len(close)
-
     def test_nothing_near(self, tmp_path: Path) -> None:
         self.write(tmp_path / "points", local_output_transform("local"), self.P, self.COVARIANCE)
         near = FusedPointIndex.from_folder(tmp_path / "points", LOCAL_FRAME).near_cameras(
@@ -301,7 +292,6 @@ class TestRows:
         )
         assert near.p_in_enu_m.shape == (0, 3)
         assert near.covariance.shape == (0, 3, 3)
-        assert near.best_seen_from("f0", np.zeros(3), 8.0).shape == (0,)
 
     def test_no_points(self, tmp_path: Path) -> None:
         with pytest.raises(InputError, match="no points"):

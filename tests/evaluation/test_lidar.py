@@ -33,7 +33,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import enu_from_cam
 from pipeline.readers.files import find_tiles
-from pipeline.readers.lidar.decoding import ReturnCounts, read_piece, split_tile
+from pipeline.readers.lidar.decoding import ReturnCounts, read_classified_piece, split_tile
 from pipeline.readers.lidar.tiles import LidarTile, has_heights, read_tile, tile_crs
 from pipeline.simulation import survey as simulation
 from pipeline.simulation.flight import simulate_trajectory
@@ -60,7 +60,7 @@ def test_a_tile_comes_back_by_chunk_and_by_box(tmp_path: Path) -> None:
     assert tile.point_count == 50
     np.testing.assert_allclose(all_returns(tile, chunk_returns=7), xyz, atol=0.00051)
     (piece,) = split_tile(tile, lambda *_: True)
-    west = list(read_piece(piece, lambda x, _: x <= 562005.0, ReturnCounts()))
+    west = list(read_classified_piece(piece, lambda x, _: x <= 562005.0, ReturnCounts()))
     assert sum(chunk.shape[1] for chunk in west) == (xyz[:, 0] <= 562005.0).sum()
     assert tile.overlaps(xyz.min(axis=0), xyz.max(axis=0))
     assert not tile.overlaps(xyz.max(axis=0) + 1.0, xyz.max(axis=0) + 2.0)

@@ -28,7 +28,6 @@ from pipeline.points.reprojection import run_transform
 from pipeline.refinement.control.agreement import Datums, find_contradictions
 from pipeline.refinement.control.datum_shift import measure_shift, shift_pose, shift_priors
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
-from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.refined_flight import covisible_pairs
 from pipeline.refinement.flight.survey_checks import check_gcps
 from stages.runs.registry import CONFIG_MODELS, STAGES
@@ -45,6 +44,7 @@ from tests.support.scenes.refinement_scenes import (
     seen_in,
     straight,
 )
+from tests.support.shortcuts import refine_flight
 
 VIRGINIA, CUMBRIA = (-78.3, 37.5), (-2.75, 54.5)
 FOOT = 1200.0 / 3937.0

@@ -13,7 +13,7 @@ from PIL import Image
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Floats
-from pipeline.georeferencing.ingest import read_photos
+from pipeline.georeferencing.ingest import read_all_lenses
 from pipeline.georeferencing.log_streams import select_streams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, georeference, list_locations
 from pipeline.orientation.options import ALL_RULES
@@ -128,7 +128,7 @@ class TestTwoBatteries:
 def test_the_matches_of_the_photos_choose_between_equal_logs(small_flight: Path, tmp_path: Path) -> None:
     work, right = Work(scratch=tmp_path), read_log(str(small_flight / "logs" / "flight.BIN"))
     files = sorted(map(str, (small_flight / "bare").iterdir()))
-    records = read_photos(work, files, read_calibration(str(small_flight / "camera.yaml")))
+    records = read_all_lenses(work, files, read_calibration(str(small_flight / "camera.yaml")))
     # The same triggers in an earlier flight, in another direction.
     turned = [
         replace(

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from pipeline.georeferencing.clock_choice import ClockCandidate
 from pipeline.georeferencing.log_streams import select_streams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, georeference
 from pipeline.readers.flight_log import ExposureStream
@@ -86,15 +84,17 @@ def test_events_that_do_not_fit_cast_doubt_on_the_log() -> None:
     assert "the camera events in the log do not confirm that: check that the log is that of this flight" in text
 
 
-def test_a_close_choice_names_the_setting_that_settles_it() -> None:
+def test_a_close_choice_names_the_setting_that_settles_it(monkeypatch) -> None:
     # Regular triggers, of which the last left no photo: only the matches tell the two offsets apart.
     time_s = 20.123 + 2.0 * np.arange(20)
     records, source = photos(time_s[:-1], 37.0), log(exposures=(replace(TRIGGERS, time_ns=ns(time_s)),))
 
-    def pair_errors(_: object, candidates: Sequence[ClockCandidate]) -> np.ndarray:
-        return np.array([[0.1 * abs(one.match.offset_s - 37.0)] * 18 for one in candidates])
+    def measure_pair_errors(_pairs, _streams, match):
+        return np.full(18, 0.1 * abs(match.offset_s - 37.0))
 
-    text = warning(georeference(records, [select_streams(source, mount=DOWN)], {}, pair_errors=pair_errors))
+    monkeypatch.setattr("pipeline.georeferencing.photo_poses.measure_pair_errors", measure_pair_errors)
+    matches = {tuple(record.location for record in records): []}
+    text = warning(georeference(records, [select_streams(source, mount=DOWN)], {}, matches=matches))
     assert "37.0 s slow, but an offset of +39.0 s also fits, though less well" in text
     (first,) = re.findall(r"--set ingest\.clock_offset_s=(\S+) or", text)
     assert float(first) == pytest.approx(37.0)

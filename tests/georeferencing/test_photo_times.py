@@ -13,13 +13,14 @@ import pyarrow.parquet as pq
 import pytest
 
 from pipeline.georeferencing._located_photos import admit_without_attitude
-from pipeline.georeferencing.ingest_tables import IngestTables, build_tables
+from pipeline.georeferencing.ingest_tables import IngestTables
 from pipeline.georeferencing.log_streams import Mount
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, LogStamp
 from pipeline.readers.flight_log import FlightLog
 from tests.support.flights import epitransfer
 from tests.support.real_data import optional
 from tests.support.scenes.logged_strip import BEGIN, DOWN, attitudes, log, ns, photos, placed, shots
+from tests.support.shortcuts import build_tables
 
 SLOW_S = 37.0
 

@@ -13,7 +13,7 @@ from pipeline.georeferencing._logged_flight import Frame
 from pipeline.georeferencing.ingest_tables import tabulate_frames
 from pipeline.georeferencing.log_streams import Mount
 from pipeline.orientation._frame_corrections import correct_pose
-from pipeline.orientation.log_checks import judge_log, list_overruled, suggest_mount
+from pipeline.orientation.log_checks import find_overruled, judge_log, suggest_mount
 from tests.support.scenes.survey_orientation import COMMON, attitude, orientation_of, true_poses, with_turned_pixels
 
 NAME = "f07"
@@ -50,7 +50,7 @@ def rotation_of(row):
 def test_small_errors_are_left_to_refinement():
     found = orientation_of(TRUTH, {NAME: CameraPose(attitude(127.0, -54.0), np.array([19.0, 40.0, 47.0]))})
     assert blamed(found) == {}
-    assert list_overruled(judge_log(found)) == []
+    assert find_overruled(judge_log(found)).describe() == []
     row = corrected(found)
     assert (row["east_m"], row["pose_source"], row["problem"]) == (19.0, "tags", "")
 
@@ -84,7 +84,7 @@ def test_without_a_good_tilt_the_whole_attitude_is_replaced(rotation, problem):
     row = corrected(found)
     assert [row[column] for column in ANGLES] == pytest.approx([120.0, -60.0, 0.0], abs=1e-6)
     assert (row["pose_source"], row["problem"]) == ("tags, attitude from matches between photos", problem)
-    assert bool(list_overruled(judge_log(found))) == bool(problem)
+    assert bool(find_overruled(judge_log(found)).describe()) == bool(problem)
 
 
 @pytest.mark.parametrize("pitch_deg", [-90.0, -60.0])
@@ -103,7 +103,7 @@ def test_a_turned_photo_is_named_and_gets_the_attitude_of_its_pixels(quarters, p
 def test_a_misplaced_photo_gets_its_place_on_earth():
     found = orientation_of(TRUTH, {NAME: replace(TRUTH[NAME], centre=np.array([45.0, 0.0, 50.0]))})
     assert blamed(found) == {NAME: {"position"}}
-    assert list_overruled(judge_log(found)) == ["the logged position of f07 (off by about 50 m)"]
+    assert find_overruled(judge_log(found)).describe() == ["the logged position of f07 (off by about 50 m)"]
     row = corrected(found, EnuFrame(47.0, 8.0, 400.0))
     assert [row[column] for column in POSITION] == [15.0, 40.0, 50.0]
     enu_from_geodetic = Transformer.from_pipeline(

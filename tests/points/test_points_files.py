@@ -25,7 +25,7 @@ from pyproj import CRS
 from pipeline.engine.errors import InputError
 from pipeline.geodesy.crs import output_transform
 from pipeline.geodesy.enu import EnuFrame
-from pipeline.points import geoparquet
+from pipeline.points import geoparquet, stac, tiling
 from pipeline.points.geoparquet import ROW_GROUP, PointDataset, tile_table
 from pipeline.points.stac import TileFile
 from schemas import POINTS, SchemaError
@@ -67,14 +67,14 @@ class TestTiles:
         # A corner block of the square is a stretch of the curve: every index once, every step to an adjacent cell.
         side = 32
         cells = np.stack(np.meshgrid(np.arange(side), np.arange(side)), axis=-1).reshape(-1, 2)
-        index = geoparquet.hilbert_index(cells)
+        index = tiling.hilbert_index(cells)
         order = np.argsort(index)
         assert np.array_equal(index[order], np.arange(side * side))
         assert np.all(np.abs(np.diff(cells[order], axis=0)).sum(axis=1) == 1)
 
     def test_hilbert_covers_the_whole_square(self) -> None:
         corners = np.array([[0, 0], [65535, 0], [0, 65535], [65535, 65535]])
-        index = geoparquet.hilbert_index(corners)
+        index = tiling.hilbert_index(corners)
         # It begins in one corner, ends in the next along an edge, and passes the two others in between.
         assert index.min() == 0
         assert index.max() == 2**32 - 1
@@ -83,23 +83,12 @@ class TestTiles:
     @pytest.mark.slow
     @given(st.lists(st.tuples(st.integers(0, 65535), st.integers(0, 65535)), min_size=2, max_size=50, unique=True))
     def test_hilbert_is_one_to_one(self, cells: list[tuple[int, int]]) -> None:
-        assert len(set(geoparquet.hilbert_index(np.array(cells)).tolist())) == len(cells)
+        assert len(set(tiling.hilbert_index(np.array(cells)).tolist())) == len(cells)
 
     def test_edges_belong_to_the_tile_above_and_right(self) -> None:
         points = np.array([[704_250.0, 4_152_000.0, 1.0], [704_249.999, 4_152_249.999, 1.0], [-0.1, -250.0, 0.0]])
-        names = [geoparquet.tile_name(corner) for corner in geoparquet.tile_corners(points, 250)]
+        names = [tiling.tile_name(corner) for corner in tiling.tile_corners(points, 250)]
         assert names == ["t_704250_4152000", "t_704000_4152000", "t_-250_-250"]
-
-    def test_split_keeps_every_row_once_whatever_their_order(self) -> None:
-        rng = np.random.default_rng(0)
-        points = rng.uniform(0, 900, (5000, 3))
-        shuffled = rng.permutation(5000)
-        one = {name: points[rows] for name, rows in geoparquet.split_by_tile(points, 250)}
-        two = {name: points[shuffled][rows] for name, rows in geoparquet.split_by_tile(points[shuffled], 250)}
-        assert sum(map(len, one.values())) == 5000
-        assert len(one) == 16
-        assert all(np.array_equal(one[name], two[name]) for name in one)
-        assert list(geoparquet.split_by_tile(np.zeros((0, 3)), 250)) == []
 
 
 class TestWkb:
@@ -263,7 +252,7 @@ class TestOtherPrograms:
 
 class TestStac:
     def make(self, tmp_path: Path, crs: CRS = COMPOUND) -> dict[str, object]:
-        return geoparquet.build_stac_item(
+        return stac.build_stac_item(
             write_points(tmp_path / "points", synthetic_columns(4000), crs), crs, "points", "Points."
         )
 
@@ -282,7 +271,7 @@ class TestStac:
         transform = output_transform("auto", EnuFrame(*place, 0.0), "ellipsoidal")
         centre = transform.crs_from_enu(np.zeros(3))
         file = TileFile("t_0_0", 5, (*(centre - 200.0).tolist(), *(centre + 200.0).tolist()), None)
-        item = geoparquet.build_stac_item([file], transform.crs, "points", "Points.")
+        item = stac.build_stac_item([file], transform.crs, "points", "Points.")
         # The schemas of the extensions are not at hand without network.
         pystac.Item.from_dict({**json.loads(json.dumps(item)), "stac_extensions": []}).validate()
         if width_deg is None:
@@ -321,7 +310,7 @@ class TestStac:
 
     def test_no_times(self, tmp_path: Path) -> None:
         columns = synthetic_columns(10) | {"time": pa.nulls(10, pa.timestamp("ns", "UTC"))}
-        item = geoparquet.build_stac_item(write_points(tmp_path / "points", columns), COMPOUND, "flight", "Points.")
+        item = stac.build_stac_item(write_points(tmp_path / "points", columns), COMPOUND, "flight", "Points.")
         assert item["properties"]["start_datetime"] < "1800"
         assert item["properties"]["end_datetime"] > "9000"
 

@@ -35,7 +35,7 @@ def test_case(name, programs):
 
 @pytest.mark.landing
 @pytest.mark.skipif(not PROMISES.exists(), reason="needs check_released.py")
-@pytest.mark.parametrize("kind", ["names", "interface", "answers", "folders", "datasets", "seasons"])
+@pytest.mark.parametrize("kind", ["interface", "answers", "folders", "datasets", "seasons"])
 def test_promise(kind):
     code, output = run_check([sys.executable, PROMISES, kind])
     assert code == 0, output

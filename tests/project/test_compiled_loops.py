@@ -30,7 +30,7 @@ from pipeline.rasters import kernels as raster_kernels
 from pipeline.rasters.grid import Grid, Relief
 from pipeline.rasters.gridding import Layer, average_cells, fill_surface
 from pipeline.rasters.ortho.kernels import add_squares, sample_cells
-from pipeline.rasters.sight import find_hidden
+from pipeline.rasters.sight import Obstacles
 from pipeline.simulation.flight import simulate_trajectory
 from pipeline.simulation.renderer import Renderer, Shader, camera_rays
 from pipeline.simulation.site import Site
@@ -146,7 +146,7 @@ def rasters():
     heights = average_cells(grid, parts, 2, Layer.HIGHEST)[2][0]
     fill_surface(heights, 0.1, np.zeros(grid.shape))
     heights = fill_surface(heights, 0.1)[0]
-    find_hidden([Relief(grid, heights)], rng.uniform((-2, -2, 0), (26, 22, 4), (50, 3)), np.array([30.0, 9.0, 20.0]))
+    Obstacles([Relief(grid, heights)]).hide(rng.uniform((-2, -2, 0), (26, 22, 4), (50, 3)), np.array([30.0, 9.0, 20.0]))
     HeightField(np.zeros(2), 1.0, heights).cast(
         np.array([26.0, 9.0, 9.0]), rng.normal(size=(200, 3)), np.full(200, 40.0)
     )

@@ -23,10 +23,3 @@ def test_tests_import_neither_benchmarks_nor_each_other() -> None:
     # The empty name is that of a relative import.
     forbidden = {"", "tests", "benchmarks"}
     assert [place for place, name in imports("tests") if name[0] in forbidden and name[1:2] != ["support"]] == []
-
-
-@pytest.mark.slow
-def test_only_the_tests_of_released_names_import_retired_code() -> None:
-    """Any other test or benchmark would check what no run does."""
-    found = [place for folder in ("tests", "benchmarks") for place, name in imports(folder) if "_released" in name]
-    assert [place for place in found if not place.startswith(str(PROJECT / "tests" / "released"))] == []

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.sight import Relief, find_hidden
+from pipeline.rasters.sight import Obstacles, Relief
 
 LOW, HIGH = np.array([-6.0, -4.0, 0.0]), np.array([6.0, 4.0, 25.0])
 
@@ -24,7 +24,7 @@ def crosses_tower(places: np.ndarray, eye: np.ndarray, wider: float) -> np.ndarr
 @pytest.mark.parametrize("fine", [Grid(-40.0, 40.0, 0.1, 800, 800), Grid(10.0, 40.0, 0.1, 800, 300)])
 def test_a_tower_hides_the_ground_also_from_beyond_the_fine_relief(eye: tuple[float, ...], fine: Grid) -> None:
     places = np.random.default_rng(0).uniform((-39.0, -39.0, 0.1), (39.0, 39.0, 0.1), (20_000, 3))
-    hidden = find_hidden([relief(fine), relief(Grid(-50.0, 50.0, 0.5, 200, 200))], places, np.array(eye))
+    hidden = Obstacles([relief(fine), relief(Grid(-50.0, 50.0, 0.5, 200, 200))]).hide(places, np.array(eye))
     surely, perhaps = (crosses_tower(places, np.array(eye), wider) for wider in (-0.2, 0.2))
     assert surely.sum() > 1000
     assert hidden[surely].all()

@@ -8,7 +8,7 @@ import pytest
 import rasterio
 
 from pipeline.flight import camera_poses_from_table
-from pipeline.report.photo_figures import _find_epipole
+from pipeline.report.photo_figures import find_epipole
 from pipeline.report.run_data import RunData
 from tests.support.flights import copied, epitransfer, run_flight
 from tests.support.real_data import PROJECT
@@ -70,7 +70,7 @@ def test_the_papers_protocol_gives_its_table_and_figures(small_flight, tmp_path)
     for pair in pairs.itertuples():
         ref, src = poses[pair.ref_frame_id], poses[pair.src_frame_id]
         towards = ref.rotation.T @ (src.centre - ref.centre)
-        if (pixel := _find_epipole(data, pair.ref_frame_id, pair.pair_id)) is not None:
+        if (pixel := find_epipole(data, pair.ref_frame_id, pair.pair_id)) is not None:
             drawn.append(pixel - data.flight.cameras[pair.ref_frame_id].project(towards / towards[2]))
     assert drawn
     assert abs(np.array(drawn)).max() < 1.0

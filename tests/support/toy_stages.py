@@ -8,6 +8,7 @@ import numpy as np
 import pyarrow as pa
 from pydantic import Field
 
+from pipeline.engine._datasets import map_to_dataset
 from pipeline.engine.config import Configuration, resolve_configuration
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.executors import Executor, SerialExecutor
@@ -54,7 +55,9 @@ def part(scale: float, items: Sequence[int]) -> pa.Table:
 
 def use(config: UseConfig, context: Context) -> str:
     items = [int(x) for x in context.read("clocks").column("offset_s").to_pylist()]
-    context.map_to_dataset("matches", partial(part, config.scale), items, shard=3, label="rows")
+    map_to_dataset(
+        context, context.output_path("matches"), "matches", partial(part, config.scale), items, shard=3, label="rows"
+    )
     if config.fail:
         raise EmptyResultError("E-TEST-01", "nothing")
     return "used"

@@ -36,7 +36,7 @@ class CheckedDifference(Facts):
 
 
 class CheckedSigmas(Facts):
-    """A `SelfCheck`. Only runs of earlier versions have `focal`, `heights` and `lens_factor`."""
+    """A flight's check of its own sigmas. Only runs of earlier versions have more than `control`."""
 
     focal: CheckedDifference | None = None
     heights: CheckedDifference | None = None

@@ -10,7 +10,7 @@ and steps below 1.4 m become slopes: chimneys and cars then lean a little, but s
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import InitVar, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 import cv2
@@ -33,7 +33,7 @@ MARGIN_CELLS = 112
 """How far beyond a tile the surface must be known."""
 WALL_CELLS = 10.0
 """Higher walls become vertical; on a slope they would show as a smeared ribbon."""
-_OVERHANG_CELLS, _NEAR_CELLS = 1, 96
+_OVERHANG_CELLS = 1
 # In larger cells, a house would pass for noise: walls are found, and heights blurred, as in cells of this size.
 _COARSEST_BLUR_M = 0.25
 # Things up to this radius are left out, if they rise more steeply than a ridge.
@@ -60,12 +60,11 @@ class Drape:
     side: Singles  # positive where the second level holds; it crosses zero on a smooth line along each wall
     is_gap: Bools  # far from any point
     obstacles: Singles  # the heights that block a view; `lift` leaves them
-    highest: InitVar[Singles | None]  # released programs pass it; its default is the property below
     beyond: Relief | None = None  # what blocks a view beyond the grid
     is_crown: Bools | None = None  # only estimated; None if there is no such cell
     _sight: Obstacles = field(init=False, repr=False, compare=False)
 
-    def __post_init__(self, _: object) -> None:
+    def __post_init__(self) -> None:
         reliefs = Relief(self.grid, self.obstacles), self.beyond
         object.__setattr__(self, "_sight", Obstacles([one for one in reliefs if one]))
 
@@ -93,12 +92,7 @@ class Drape:
         near = np.where(corners > height + WALL_CELLS * grid.cell, corners, height).astype(np.float32)
         # A coarse cell at a wall has the height of the ground.
         beyond = Relief(coarse.grid, np.asarray(cv2.dilate(coarse.height, np.ones((3, 3), np.uint8)), np.float32))
-        return cls(grid, height, np.sqrt(variance), raw, levels, side, is_gap, near, None, beyond, is_crown)
-
-    @property
-    def highest(self) -> Singles:
-        """The greatest height within 96 cells. Only released programs read it."""
-        return np.asarray(cv2.dilate(self.height, np.ones((2 * _NEAR_CELLS + 1,) * 2, np.uint8)), np.float32)
+        return cls(grid, height, np.sqrt(variance), raw, levels, side, is_gap, near, beyond, is_crown)
 
     def lift(self, window: Grid, mask: Bools, reach: int) -> Drape:
         """The surface with some cells of a window at the greatest height within `reach` cells."""
@@ -109,19 +103,15 @@ class Drape:
         pairs = zip((new_height, *new_levels, new_side), (self.height, *self.levels, self.side), strict=True)
         height, foot, top, side = (np.where(near, new, old) for new, old in pairs)
         sigma = np.sqrt(self.sigma**2 + (raised - self.height) ** 2)
-        return replace(self, height=height, sigma=sigma, levels=(foot, top), side=side, highest=None)
+        return replace(self, height=height, sigma=sigma, levels=(foot, top), side=side)
 
     def places(self, rows: Ints, columns: Ints, level: Singles | None = None) -> Floats:
         """The points (n, 3) of the surface, or of one of its levels, in some cells."""
         x, y = self.grid.centres()
         return np.stack([x[columns], y[rows], (self.height if level is None else level)[rows, columns]], axis=1)
 
-    def hides(self, rows: Ints, columns: Ints, eye: Floats) -> Bools:
-        """Whether the surface lies between each of some cells and a higher point (3,)."""
-        return self.covers(self.places(rows, columns), eye)
-
     def covers(self, places: Floats, eye: Floats) -> Bools:
-        """As `hides`, for any places (n, 3). Noise of the surface hides nothing."""
+        """Whether the surface lies between each of some places (n, 3) and a higher point (3,). Noise hides nothing."""
         return self._sight.hide(places, eye, 0.5 * STEP_CELLS * self.grid.cell)
 
     def widen(self, window: Grid, mask: Bools, reach: int) -> Bools:

@@ -197,18 +197,13 @@ def view_site(
     return CoarseSite(grid, height, sigma_m, overlap, views, units_m, resolution, spacing, float(share), relief)
 
 
-def outline_site(
-    flight: Flight, transform: FrameTransform, points: PointDataset, relief: Relief, work: Work | None = None
-) -> CoarseSite:
-    """The site of a flight as its orthophoto shows it."""
-    sample = _sample_site(points, len(flight.images), work)
-    return trim_rim(view_site(flight, transform, sample, points.rows, relief))
-
-
 def outline_surface(
     flight: Flight, transform: FrameTransform, points: PointDataset, surface: Surface, work: Work
 ) -> CoarseSite:
-    """As `outline_site`. Unless `points` are only a part of those of the surface, it reads none of them again."""
+    """The site of a flight as its orthophoto shows it.
+
+    Unless `points` are only a part of those of the surface, it reads none of them again.
+    """
     if points.area is None:
         sample = sample_surface_points(surface, len(flight.images), work)
     else:

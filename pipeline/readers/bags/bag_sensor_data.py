@@ -209,19 +209,6 @@ def _apply_pose(points: Floats, pose: Any) -> Floats:
     return points @ rotation.T + move
 
 
-def read_images(
-    location: str, stream: str, times_ns: Collection[int], more: Sequence[str] = ()
-) -> Iterator[tuple[int, bytes, str]]:
-    """Yields the images of a topic at the given times, in the order of the bag: time, file content and suffix.
-
-    JPEG and PNG are copied unchanged; raw images become PNG, and video frames JPEG. Damaged images are skipped.
-    `more` is as in `open_bag`.
-    """
-    for _, time_ns, message in read_image_messages(location, {stream: times_ns}, more):
-        with skip_damaged_image(f"{location} {stream}"):
-            yield time_ns, *encode_image_message(message)
-
-
 @contextmanager
 def skip_damaged_image(where: str) -> Iterator[None]:
     """Leaves the block at a malformed message. An unknown encoding is an error."""

@@ -95,20 +95,13 @@ def _make_piece(tile: LidarTile, chunks: ChunkTable | None, first: int, count: i
     return TilePiece(tile, first, count, chunks.select(first, count) if chunks and chunks.layers else None)
 
 
-def read_piece(
-    piece: TilePiece, holds: Callable[[Floats, Floats], Bools], seen: ReturnCounts, chunk_returns: int = CHUNK_RETURNS
-) -> Iterator[Floats]:
-    """Yields the useful returns of a piece, without noise and withheld returns, as finite x, y, z (3, n).
-
-    `holds` tells which places x, y (n,) are useful; `seen` receives the counts; `chunk_returns` are decoded at once.
-    """
-    return (points[:3] for points in read_classified_piece(piece, holds, seen, chunk_returns))
-
-
 def read_classified_piece(
     piece: TilePiece, holds: Callable[[Floats, Floats], Bools], seen: ReturnCounts, chunk_returns: int = CHUNK_RETURNS
 ) -> Iterator[Floats]:
-    """As `read_piece`, with the class as a fourth row."""
+    """Yields the useful returns of a piece, without noise and withheld returns, as finite x, y, z and class (4, n).
+
+    `holds` tells which places x, y (n,) are useful; `seen` receives the counts; `chunk_returns` are decoded at once.
+    """
     with convert_tile_errors(piece.tile.path):
         decoded = map(_take_fields, _decode_piece(piece, chunk_returns))
         for chunk in piece.kept.read(piece.tile.path, piece.first, piece.count, decoded) if piece.kept else decoded:

@@ -55,9 +55,6 @@ from pipeline.readers.text.text_table import TextColumn, TextRows, image_name, i
 from pipeline.readers.text.typed_text import parse_date_time, parse_degrees, plain_name
 from pipeline.readers.text.units import describe_remarks, describe_title_unit, find_measures, list_unit_columns
 
-LOCAL = ("x_m", "y_m", "z_m")
-QUATERNION = ("qw", "qx", "qy", "qz")
-ANGLES = ("yaw_deg", "pitch_deg", "roll_deg")
 SIGMAS = ("sigma_horizontal_m", "sigma_vertical_m")
 # The year 2255; larger numbers are not seconds.
 _MAX_UNIX_NS = 9_000_000_000 * NS_PER_S

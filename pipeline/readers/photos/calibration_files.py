@@ -87,11 +87,6 @@ def _opencv_matrix(loader: _Loader, node: yaml.Node) -> object:
 _Loader.add_constructor("tag:yaml.org,2002:opencv-matrix", _opencv_matrix)
 
 
-def parse_calibration(data: bytes, where: str = "") -> Camera:
-    """The camera of the images that a calibration file describes, without repairs."""
-    return parse_stated_camera(data, where).image_camera()
-
-
 def parse_stated_camera(data: bytes, where: str = "") -> StatedCamera:
     """Parses a calibration file. It may repeat the camera, as the output of `rostopic echo` does.
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import mmap
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from fractions import Fraction
@@ -16,7 +16,7 @@ from pipeline.engine.errors import InputError
 from pipeline.engine.limits import TABLE_BYTES, check_limit
 from pipeline.geometry.arrays import Bools, Bytes, Ints
 from pipeline.readers.files import local_copy
-from pipeline.readers.flight_log import NS_PER_S, ImageStream, Nanoseconds, nearest_index
+from pipeline.readers.flight_log import NS_PER_S, ImageStream, Nanoseconds
 from pipeline.readers.photos.image_decoding import encode_png, encode_video_frame
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ def index_video(location: str) -> tuple[ImageStream, dict[str, Any], FrameIndex]
         }
         if container.streams.data and _has_dji_track(Path(container.name)):
             facts["unread_track"] = "djmd"
-        # Players apply this rotation, counter-clockwise; `read_frames` does not.
+        # Players apply this rotation, counter-clockwise; `decode_frames` does not.
         first = _FrameDecoder(container, stream, index).frame(0)
         facts["rotation_deg"] = 0 if first is None else int(first.rotation)
         name = Path(location).name
@@ -137,14 +137,6 @@ def decode_frames(
         for number in numbers:
             if (frame := decoder.frame(number)) is not None:
                 yield number, DecodedFrame(frame, stream.codec_context.codec.lossy)
-
-
-def read_frames(location: str, times_ns: Sequence[int] | Nanoseconds) -> Iterator[tuple[int, bytes, str]]:
-    """Yields the frames nearest to times after the first one: time, PNG and suffix. Damaged frames are skipped."""
-    images, _, index = index_video(location)
-    numbers = nearest_index(images.time_ns, np.asarray(times_ns, np.int64)).tolist()
-    for number, frame in decode_frames(location, numbers, index):
-        yield int(images.time_ns[number]), *frame.encode(lossless=True)
 
 
 class _FrameDecoder:

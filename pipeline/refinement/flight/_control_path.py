@@ -72,7 +72,7 @@ def weigh_control(
     datums: Datums,
     options: AdjustmentOptions = DEFAULT_OPTIONS,
 ) -> WeightedControl:
-    """All steps but the last adjustment. `adjust` is `refine_flight` with its tracks."""
+    """All steps but the last adjustment. `adjust` is `adjust_flight` with its tracks."""
     by_points = placement if placement and placement.by is PlacedBy.CONTROL_POINTS else None
     free = adjust(loosen_priors(log, float(np.max(by_points.noise_m))) if by_points else log, compared=points)
     shown = _test_survey(free, points, datums, is_screened=by_points is not None) if options.control_check else None

@@ -53,7 +53,6 @@ class AdjustmentState:
     lens: Floats  # Changes of the lens parameters
     tracks: list[TrackState | Path]  # Depths and residuals of each shard
     points: list[Floats]  # (3,) of each control point, ENU m
-    scatter: float = 1.0  # Only for released programs
     converged: bool = False  # Whether the last step was small enough
     costs: Floats = field(default_factory=lambda: np.zeros(0))  # Of the matches, at the robust scales of a search
     pair_residuals: Mapping[tuple[int, int], float] = field(default_factory=dict)  # Medians by ref and src, in sigmas

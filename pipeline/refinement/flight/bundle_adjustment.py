@@ -54,7 +54,6 @@ from pipeline.refinement.flight.observations import Iterate, Observations, list_
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.reference_control import ReferenceControl
 from pipeline.refinement.flight.refined_flight import RefinedFlight
-from pipeline.refinement.flight.self_check import SelfCheck
 from pipeline.refinement.flight.surface_ties import PairPoints
 from pipeline.refinement.flight.untied_map import UntiedMap
 from pipeline.refinement.pair.refined_pair import RefinedFrame
@@ -178,7 +177,7 @@ def _estimate_errors(inputs: AdjustmentInputs, design: _Design, solution: Soluti
         flight,
         groups=tuple(groups),
         left_out=tuple(left_out),
-        check=SelfCheck(control=compare_control(left_out)),
+        check=compare_control(left_out),
         compared=compare_points(model, solution.state, poses, flight.cameras, inputs.compared),
     )
 
@@ -203,7 +202,7 @@ def _model_errors(inputs: AdjustmentInputs, design: _Design, solution: Solution)
     tilts_rad = np.vstack([inputs.tilt_sigma_rad * np.eye(3)[:2], design.fixed_tilts_rad])
     modes = find_error_modes(problem, state, of_matches, covariances)
     modes += scale_mode(problem, state, inputs.scale_sigma) + tilt_modes(problem, state, tilts_rad)
-    return FlightErrors(problem, covariances, modes, 1.0)
+    return FlightErrors(problem, covariances, modes)
 
 
 @contextmanager
@@ -228,40 +227,3 @@ def logged_flight(log: Flight, near: Ints) -> RefinedFlight:
     errors = PoseCovariances.from_measured_poses(log.priors, near)
     lens_errors = lenses.errors_by_frame(main, covariance, list(frames))
     return RefinedFlight(frames, errors, dict(log.cameras), (), 1.0, lens_errors=lens_errors)
-
-
-def refine_flight(
-    log: Flight,
-    tracks: Sequence[TrackShard],
-    near: Ints,
-    *,
-    control: Sequence[GroundControlPoint] = (),
-    run: Map = map,
-    scale_sigma: float = 0.0,
-    tilt_sigma_rad: float = 0.0,
-    reference: ReferenceSurface | None = None,
-    options: AdjustmentOptions = DEFAULT_OPTIONS,
-    datums: Datums = SAME_DATUMS,
-    compared: Sequence[GroundControlPoint] = (),
-    tie_tracks: Sequence[TrackShard] = (),
-    lengths: Sequence[ObservedLength] = (),
-    sources: Mapping[str, str] | None = None,
-    shift_sigma_m: Floats | None = None,
-) -> RefinedFlight:
-    """`adjust_flight`, with the fields of `AdjustmentInputs` as arguments."""
-    inputs = AdjustmentInputs(
-        log,
-        tracks,
-        near,
-        control=control,
-        lengths=lengths,
-        reference=reference,
-        tie_tracks=tie_tracks,
-        datums=datums,
-        compared=compared,
-        sources=sources,
-        scale_sigma=scale_sigma,
-        tilt_sigma_rad=tilt_sigma_rad,
-        shift_sigma_m=shift_sigma_m,
-    )
-    return adjust_flight(inputs, options, run)

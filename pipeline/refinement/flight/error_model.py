@@ -237,11 +237,10 @@ class FlightErrors:
     problem: BundleProblem
     covariances: Covariances
     modes: ErrorModes
-    factor: float  # Of the formal sigmas; 1, except in released programs
 
     def of_lenses(self) -> Floats:
         """(u, u) covariance of the unknown lens parameters."""
-        return self.factor**2 * self.covariances.block(self.problem.key_of_lens) + self.modes.lens @ self.modes.lens.T
+        return self.covariances.block(self.problem.key_of_lens) + self.modes.lens @ self.modes.lens.T
 
     def of_points(self, frames: Sequence[Ints], gains: Sequence[Floats]) -> Floats:
         """(3 p, 3 p) covariance of p points, each with derivatives (6 m + u, 3) by its m frames and the lenses."""
@@ -250,7 +249,7 @@ class FlightErrors:
             keys, ends = [*some.tolist(), self.problem.key_of_lens], 6 * np.arange(1, len(some) + 1)
             sums += [dict(zip(keys, np.split(row, ends), strict=True)) for row in gain.T]
             by_modes.append(gain.T @ np.vstack([*self.modes.poses[some], self.modes.lens]))
-        return self.factor**2 * self.covariances.of_sums(sums) + np.vstack(by_modes) @ np.vstack(by_modes).T
+        return self.covariances.of_sums(sums) + np.vstack(by_modes) @ np.vstack(by_modes).T
 
     def multiply(self, weights: Floats, sums: Floats) -> Floats:
         """The covariance of the n frames and the main lens errors, times columns (n + 1, 6, k); see `of_poses`."""
@@ -259,8 +258,8 @@ class FlightErrors:
             (np.arange(len(of_poses)), of_poses), (np.array([self.problem.key_of_lens]), of_lens[None])
         )
         of_modes = np.einsum("nir,nik->rk", self.modes.poses, of_poses) + self.modes.lens.T @ of_lens
-        poses = self.factor**2 * poses + self.modes.poses @ of_modes
-        lens = self.factor**2 * lens + self.modes.lens @ of_modes
+        poses = poses + self.modes.poses @ of_modes
+        lens = lens + self.modes.lens @ of_modes
         return np.concatenate([poses, [weights.T @ lens]])
 
     def of_poses(self, log: Flight, near: Ints, weights: Floats) -> PoseCovariances:
@@ -268,15 +267,15 @@ class FlightErrors:
 
         These are `weights` (u, 6) of the lens parameters.
         """
-        frame, modes, growth = np.arange(self.problem.n_frames), self.modes.poses, self.factor**2
+        frame = np.arange(self.problem.n_frames)
+        modes = self.modes.poses
         own_keys = np.column_stack([frame, frame])
         with_lens = np.column_stack([frame, np.full_like(frame, self.problem.key_of_lens)])
         # All at once: they need the same parts of the inverse.
         own, between, by_lens = self.covariances.blocks(own_keys, near, with_lens)
         between = between.reshape(-1, 6, 6)
         for (one, other), blocks in ((own_keys.T, own), (near.T, between)):
-            blocks[:] *= growth
             for mode in np.moveaxis(modes, 2, 0):
                 blocks[:] += mode[one, :, None] * mode[other, None]
-        by_main = (growth * by_lens + modes @ self.modes.lens.T) @ weights
+        by_main = (by_lens + modes @ self.modes.lens.T) @ weights
         return PoseCovariances.with_lens_errors(list(log.priors), own, near, between, by_main)

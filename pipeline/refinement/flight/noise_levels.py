@@ -120,11 +120,6 @@ def _weigh_residuals(problem: BundleProblem, state: AdjustmentState) -> Floats:
     return np.repeat(problem.log_weights(state), 3, axis=1) ** 2 * problem.measured
 
 
-def _own_factors(problem: BundleProblem, state: AdjustmentState, variances: Floats) -> Floats:
-    """As `_noise_factors`, from the variances (n, 6) that the independent errors still have; for a released name."""
-    return _noise_factors(problem, state, _Residuals(problem.own_errors(state) ** 2, np.maximum(1.0 - variances, 0.0)))
-
-
 def _drift_factors(problem: BundleProblem, steps: _Residuals) -> Floats:
     """(d,) new `drift_factors`, from the steps (k, d) between the knots. A flight is too short to show less drift."""
     square, redundancy = np.sum(steps, axis=1)

@@ -28,8 +28,6 @@ class AdjustmentOptions:
     barometer_scale: float = rule(0.03, off=0.0)
     # Only larger climbs, in both log and photos, show that scale, m. Smaller ones are mostly noise and drift.
     least_climb_m: float = rule(10.0, off=0.0)
-    takeoff_pause_s: float = 120.0  # Has no effect; only for released programs
-    delay_share: float = 0.25  # Has no effect; only for released programs
     # The error of the positions walks from photo to photo. It fades within a minute, but in height over this time, s.
     height_holds_s: float = rule(360.0, off=60.0)
     # The steps of that walk have heavy tails, so that a jump bends nothing: degrees of freedom of Student's t.
@@ -87,7 +85,6 @@ class AdjustmentOptions:
 
     # What the normal equations leave out of the stated errors.
 
-    most_lens_photos: float = 50.0  # Has no effect; only for released programs
     # A flight is too short to rule out a slow drift. The stated errors assume at least the usual walk and clock.
     usual_drift: bool = rule(True, off=False)
     # The difference to a map whose logged heights may drift by this distance counts as one sigma, m.

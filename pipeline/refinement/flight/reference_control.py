@@ -136,12 +136,11 @@ class ReferenceControl:
         by_errors = np.column_stack([found.under_edge[rows], by_smoothing])
         return SurfaceTies(seen, on_plane_m, upward / sigma_m[:, None], by_errors / sigma_m[:, None])
 
-    def measure_fit(self, problem: BundleProblem, state: AdjustmentState) -> ReferenceFit:
-        """How well the final map fits; raises an error if most of it does not."""
-        return self.measure_residuals(problem, state)[0]
-
     def measure_residuals(self, problem: BundleProblem, state: AdjustmentState) -> tuple[ReferenceFit, float, float]:
-        """As `measure_fit`; then the median sigma of a point that fits, m, and their mean square in sigmas."""
+        """How well the final map fits, the median sigma of a point that fits, m, and their mean square in sigmas.
+
+        Raises an error if most of the map does not fit.
+        """
         seen, points, covariance = self._locate(problem, state)
         points = points - state.constant[-3:]
         found = self.surface.compare(points, covariance, most_factor=_MOST_FACTOR)

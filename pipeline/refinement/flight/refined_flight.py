@@ -28,7 +28,7 @@ from pipeline.refinement.control.agreement import Comparison
 from pipeline.refinement.control.gcp_solver import GcpError
 from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.flight.lens_calibration import LensErrors
-from pipeline.refinement.flight.self_check import SelfCheck
+from pipeline.refinement.flight.self_check import Difference
 from pipeline.refinement.pair.refined_pair import FLIGHT, NO_INLIER, NONE, RefinedFrame, RefinedPair, ResidualStatistics
 
 WRONG_PAIR = "they contradict the other pairs of its photos"
@@ -63,7 +63,7 @@ class RefinedFlight:
     noise_factors: Mapping[str, float] = field(default_factory=dict)
     velocities: Mapping[str, Floats] = field(default_factory=dict)  # (3,) m/s ENU by frame
     wrong_pairs: frozenset[str] = frozenset()  # Pairs whose matches agree with each other, but not with the flight
-    check: SelfCheck = field(default_factory=SelfCheck)
+    check: Difference | None = None  # Between each control point and the map without it, m per axis
     left_out: tuple[GcpError, ...] = ()  # Errors at the control points if each is left out
     reference: ReferenceFit | None = None  # How it fits the surface that it is tied to
     compared: Comparison | None = None  # With surveyed points that it did not use

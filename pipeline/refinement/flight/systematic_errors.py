@@ -65,7 +65,6 @@ class SystematicErrors:
     knot_index: Ints  # (n,) knot before each frame
     knot_weight: Floats  # (n,) weight of the knot after it
     clock_shift_sigma_m: Floats  # (n, 3) shift by a clock error if the velocity is uncertain
-    most_drift_m: Floats | float = 0.0  # (3,) only for a released function
     further_sigma: Floats = field(default_factory=lambda: np.zeros(0))  # (d - 1,) of the DRIFTS after the yaw
     drift_jacobian: Floats = field(default_factory=lambda: np.zeros((0, 6, 0)))  # (n, 6, d) effect of the DRIFTS
     knot_takeoff: Ints = field(default_factory=lambda: np.zeros(0, np.int64))  # (k,) take-off of each knot
@@ -213,7 +212,6 @@ def model_systematic_errors(
         jacobian=effect[:, :, used],
         clock_shift_sigma_m=of_positions.delay_s * of_positions.unsteady_m_s,
         drift_sigma_m=of_positions.drift_m,
-        most_drift_m=DRIFT_SHARE * common_m,
         further_sigma=_stack(further, len(poses))[1],
         drift_jacobian=drift_effect,
         knot_s=knot_s,

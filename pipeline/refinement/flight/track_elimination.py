@@ -58,7 +58,6 @@ class ReducedTracks:
     """A shard without its depths, by ref frame."""
 
     systems: Sequence[ReducedCameraSystem]
-    scatters: Sequence[float]  # Empty; only for released programs
     state: TrackState | Path
     costs: Floats = field(default_factory=lambda: np.zeros(0))  # At each of `TrackEliminator.cost_scales`
     # Median residual in sigmas, by the indices of ref and src; empty unless asked for
@@ -95,7 +94,7 @@ class TrackEliminator:
             if self.last and 0.0 < np.trace(information) < np.inf:
                 for src, rows in rows_by_group(one.src_frames).items():
                     by_pair[int(one.frames[0]), src] = float(np.sort(length[rows])[len(rows) // 2])
-        return ReducedTracks(systems, (), TrackState(depths, left).beside(job[0]), costs, by_pair)
+        return ReducedTracks(systems, TrackState(depths, left).beside(job[0]), costs, by_pair)
 
     def _improve(self, rays: TrackRays, at: FramePoses, depth: Floats | None, before: Floats) -> tuple[Floats, Floats]:
         """The inverse depths and residuals of a ref frame's tracks with the new poses."""

@@ -16,7 +16,6 @@ from rosbags.highlevel import AnyReader
 
 from pipeline.engine.errors import InputError
 from pipeline.readers.bags.bag_log import read as read_bag
-from pipeline.readers.bags.bag_sensor_data import read_images
 from pipeline.readers.flight_log import FlightLog
 from tests.support.files.bag_files import (
     BEGAN_NS,
@@ -37,6 +36,7 @@ from tests.support.files.bag_files import (
     write_ros1,
 )
 from tests.support.fuzzing import check, mutations_wanted, survives
+from tests.support.shortcuts import read_images
 
 N = 40
 

@@ -18,9 +18,10 @@ from foxglove_schemas_protobuf.RawImage_pb2 import RawImage
 from rosbags.highlevel import AnyReader
 
 from pipeline.engine.errors import InputError
-from pipeline.readers.bags.bag_sensor_data import read_images, read_sweeps
+from pipeline.readers.bags.bag_sensor_data import read_sweeps
 from pipeline.readers.log_formats import read_log
 from tests.support.files.bag_files import BEGAN_NS, NS, Row, compressed, header, image, ros, write_folder, write_mcap
+from tests.support.shortcuts import read_images
 
 RNG = np.random.default_rng(3)
 BGR = RNG.integers(0, 256, (8, 12, 3), np.uint8)

@@ -4,8 +4,8 @@ import cv2
 import numpy as np
 import pytest
 
-from pipeline.readers.bags.bag_sensor_data import read_images
 from tests.support.files.driver_bags import row, write_bag
+from tests.support.shortcuts import read_images
 
 
 @pytest.mark.parametrize(("encoder", "name"), [("libx264", "h264"), ("libx265", "h265")])

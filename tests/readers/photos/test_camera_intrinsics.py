@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 
 from pipeline.engine.errors import InputError
 from pipeline.geometry.cameras import Camera
-from pipeline.readers.photos.calibration_files import parse_calibration
 from pipeline.readers.photos.camera_intrinsics import (
     CameraCalibration,
     focal_px_from_35mm,
@@ -17,6 +16,7 @@ from pipeline.readers.photos.camera_intrinsics import (
 )
 from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
 from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
+from tests.support.shortcuts import parse_calibration
 
 ROS = """
 image_width: 400

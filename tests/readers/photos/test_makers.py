@@ -14,12 +14,12 @@ from pipeline.engine.errors import InputError
 from pipeline.geometry.cameras import Camera
 from pipeline.georeferencing.photo_sets import select_best_bands
 from pipeline.readers.photos import dji_tags
-from pipeline.readers.photos.calibration_files import parse_calibration
 from pipeline.readers.photos.camera_intrinsics import camera_from_tags
 from pipeline.readers.photos.makers import find_band, find_sensor
 from pipeline.readers.photos.photo_records import read_photo
 from pipeline.readers.photos.photo_tags import Exif, Xmp, read_xmp
 from tests.support.files.photo_files import exif_block, vendor_packet, write_photo
+from tests.support.shortcuts import parse_calibration
 
 SKYDIO = {
     "s:VehicleOrientationNED": "<s:Roll>1</s:Roll><s:Pitch>-5</s:Pitch><s:Yaw>99</s:Yaw>",

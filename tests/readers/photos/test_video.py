@@ -13,9 +13,10 @@ from PIL import ExifTags, Image, ImageOps
 from pipeline.engine.errors import InputError
 from pipeline.georeferencing.stream_extraction import select_by_spacing
 from pipeline.readers.files import find_subtitles
-from pipeline.readers.photos.video import describe_video, read_frames
+from pipeline.readers.photos.video import describe_video
 from pipeline.readers.video_recording import read_video_file
 from tests.support.files.video_files import CODECS, HEIGHT, TICKS, WIDTH, told, write_video
+from tests.support.shortcuts import read_frames
 
 
 @pytest.fixture(scope="module", params=CODECS)

@@ -13,7 +13,6 @@ from pipeline.engine.config import load_workflow, resolve_configuration
 from pipeline.engine.errors import InputError, UsageError
 from pipeline.readers.bags.bag_log import read as read_bag
 from pipeline.readers.logs import dji_csv, trajectory
-from pipeline.readers.photos.calibration_files import parse_calibration
 from pipeline.readers.photos.camera_intrinsics import read_calibration
 from pipeline.readers.photos.mrk import read_marks
 from pipeline.readers.text.control_points import load_control_points, parse_control_points
@@ -22,6 +21,7 @@ from pipeline.simulation.renderer import CAMERA
 from stages.runs.registry import CONFIG_MODELS
 from tests.support.files.bag_files import fix, write_folder
 from tests.support.fuzzing import SLOWEST_S, anything, mutations_wanted, survives
+from tests.support.shortcuts import parse_calibration
 
 MARK = (
     "1\t367158.171384\t[2074]\t  -46,N\t  -5,E\t  92,V\t19.33926260,Lat\t-97.68412780,Lon\t2486.339,Ellh\t"

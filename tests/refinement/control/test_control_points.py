@@ -39,7 +39,6 @@ from pipeline.readers.text.control_points import (
 from pipeline.refinement.control.gcp_solver import SIGMA_PX, PixelRays, eliminate_point, triangulate
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
 from pipeline.refinement.flight import error_model
-from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
@@ -62,6 +61,7 @@ from tests.support.scenes.refinement_scenes import (
     seen_in,
     straight,
 )
+from tests.support.shortcuts import refine_flight
 
 HEAD = "EPSG:32617\n"
 ROW = "738668.4448 4153830.7326 154.9032 91.357 793.910 DJI_0001.JPG gcp01"

@@ -14,7 +14,6 @@ from pipeline.refinement.control.agreement import SAME_DATUMS
 from pipeline.refinement.control.reference_surface import ReferenceSurface, is_held_out
 from pipeline.refinement.control.registration import register_map
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
-from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.reference_control import ReferenceControl
 from pipeline.refinement.flight.refined_flight import covisible_pairs
@@ -31,6 +30,7 @@ from tests.support.scenes.refinement_scenes import (
     placement,
     seen_in,
 )
+from tests.support.shortcuts import refine_flight
 
 HEIGHT_M, NOISE_M = 40.0, 0.05
 PLAIN_GNSS = PoseSigmas(np.array([1.5, 1.5, 3.0]), np.array([2.0, 1.0, 1.0]) * DEG)

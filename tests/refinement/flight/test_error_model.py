@@ -8,9 +8,9 @@ import pytest
 from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
-from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.systematic_errors import model_systematic_errors
 from tests.support.scenes.refinement_scenes import DEG, OWN, log_of, matched, named, placement, seen_in
+from tests.support.shortcuts import refine_flight
 
 TRUE = Camera("pinhole", 1600, 1200, 1100.0, 1100.0, 799.5, 599.5)
 COMMON = PoseSigmas(np.array([1.5, 1.5, 0.5]), np.array([2.5, 1.5, 1.0]) * DEG)

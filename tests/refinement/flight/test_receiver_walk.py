@@ -9,9 +9,9 @@ from pipeline.flight import FirstPose
 from pipeline.geometry.cameras import LensSigmas
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
-from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from tests.support.scenes import refinement_scenes as scenes
 from tests.support.scenes.refinement_scenes import CAMERA, DEG, OWN
+from tests.support.shortcuts import refine_flight
 from tests.support.truth.receiver_errors import RECEIVERS, measure_scale
 
 N = 16

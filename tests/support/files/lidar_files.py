@@ -11,7 +11,7 @@ import numpy as np
 import pyproj
 from laspy.vlrs.known import WktCoordinateSystemVlr
 
-from pipeline.readers.lidar.decoding import ReturnCounts, read_piece, split_tile
+from pipeline.readers.lidar.decoding import ReturnCounts, read_classified_piece, split_tile
 from pipeline.readers.lidar.tiles import LidarTile
 
 
@@ -40,7 +40,9 @@ def all_returns(tile: LidarTile, **kwargs: int) -> np.ndarray:
         return np.ones(len(x), np.bool_)
 
     pieces = split_tile(tile, lambda *_: True)
-    chunks = (chunk.T for piece in pieces for chunk in read_piece(piece, everywhere, ReturnCounts(), **kwargs))
+    chunks = (
+        chunk[:3].T for piece in pieces for chunk in read_classified_piece(piece, everywhere, ReturnCounts(), **kwargs)
+    )
     return np.concatenate([np.zeros((0, 3)), *chunks])
 
 

@@ -11,7 +11,6 @@ from scipy.spatial.transform import Rotation
 from pipeline.georeferencing._located_photos import admit_without_attitude
 from pipeline.georeferencing.exposure_marks import MarkFile, assign_marks
 from pipeline.georeferencing.ingest_findings import list_problems
-from pipeline.georeferencing.ingest_tables import build_tables
 from pipeline.georeferencing.log_streams import Mount, select_streams
 from pipeline.georeferencing.photo_poses import georeference
 from pipeline.readers.log_formats import read_log
@@ -26,6 +25,7 @@ from tests.support.files.photo_files import exif_block, vendor_packet, write_pho
 from tests.support.files.simulated_ulog import encode_ulog
 from tests.support.scenes.autopilot_flights import CopterFlight
 from tests.support.scenes.everyday_jobs import write_ppk_events
+from tests.support.shortcuts import build_tables
 
 TAGS = ("none", "plain", "rtk", "ppk")
 FILES = ("a.MRK", "list.csv", "rough.csv", "track.pos", "a_events.pos", "a.BIN", "b.ulg", "c.tlog", "bare.tlog")

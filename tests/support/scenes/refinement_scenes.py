@@ -14,12 +14,12 @@ from pipeline.geometry.pair_fit import fit_pair
 from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas, relative_pose
 from pipeline.geometry.rotations import enu_from_cam, gimbal_error_axes, rotation_from_vector, vector_from_rotation
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, tracks_by_ref
-from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
 from pipeline.refinement.pair.relative_pose import LEAST_MATCHES
 from schemas import MATCHES
 from tests.support.scenes.pixel_noise import drawn, slanted
+from tests.support.shortcuts import refine_flight
 
 DEG = np.pi / 180.0
 CAMERA = Camera("brown", 1600, 1200, 1120.0, 1122.0, 803.0, 596.0, (-0.06, 0.01, 0.0005, -0.0003, 0.0))

@@ -11,7 +11,6 @@ from pipeline.geometry.cameras import LensSigmas, adjust_camera
 from pipeline.geometry.matches import SeenLens
 from pipeline.geometry.poses import DRIFT_HOLDS_S, DRIFT_M, LENS, PairPoses, PoseSigmas
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
-from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.refined_flight import covisible_pairs
 from tests.support.scenes.refinement_scenes import (
     CAMERA,
@@ -25,6 +24,7 @@ from tests.support.scenes.refinement_scenes import (
     placement,
     seen_in,
 )
+from tests.support.shortcuts import refine_flight
 
 HEIGHT_M = 40.0
 GNSS = PoseSigmas(np.array([1.5, 1.5, 0.5]), np.array([1.0, 0.5, 0.5]) * DEG)

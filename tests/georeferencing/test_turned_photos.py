@@ -11,7 +11,6 @@ import pytest
 from PIL import Image
 from scipy.spatial.transform import Rotation
 
-from pipeline._released.neighbour_checks import estimate_quarter_turns
 from pipeline.flight import measured_poses_from_table
 from pipeline.readers.photos import dji_tags
 from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
@@ -94,13 +93,6 @@ def test_photos_of_a_camera_that_was_held_upright_are_used(tmp_path: Path) -> No
             colour=(50 * n, 9, 9),
         )
     assert ingest(tmp_path).items == (3, 0)
-
-
-def test_without_evidence_nothing_is_turned() -> None:
-    assert estimate_quarter_turns([None, None]).tolist() == [0, 0, 0]
-    # A hovering camera: neighbours tell that they are turned alike, and not how.
-    alike = np.where(np.eye(4, dtype=bool), 0.01, 0.6)
-    assert estimate_quarter_turns([alike] * 5).tolist() == [0] * 6
 
 
 @pytest.mark.real

@@ -100,14 +100,14 @@ example/workflow.toml: | $(CORE)
 
 # The second command prints the summary of the first, with the true errors in it.
 example: example/workflow.toml
-	$(BIN)/epitransfer run example/workflow.toml --out runs/example --strict --brief --jobs $(JOBS) >/dev/null
+	$(BIN)/epitransfer run example/workflow.toml --out runs/example --brief --jobs $(JOBS) >/dev/null
 	@$(BIN)/python -m benchmarks.simulated.example_truth example runs/example --verdict
 
 run: $(CORE)
 	@test -n "$$WORKFLOW" || { echo "usage: make run WORKFLOW=workflows/NAME.toml [OUT=folder]" >&2; exit 2; }
 	@name=$$(basename -- "$$WORKFLOW" .toml) && public="$$(dirname -- "$$WORKFLOW")/public/$$name.toml" && \
 	if test ! -e "$$WORKFLOW" && test -f "$$public"; then WORKFLOW=$$public; fi && \
-	$(BIN)/epitransfer run --strict --brief --jobs $(JOBS) --out "$${OUT:-runs/$$name}" -- "$$WORKFLOW"
+	$(BIN)/epitransfer run --brief --jobs $(JOBS) --out "$${OUT:-runs/$$name}" -- "$$WORKFLOW"
 
 paper: $(READY) $(if $(WORKFLOW),,example/workflow.toml)
 	$(BIN)/python -m docs.paper "$${WORKFLOW:-workflows/paper.toml}" "$${OUT:-runs/paper}" --jobs $(JOBS) $(if $(WORKFLOW),,--example)

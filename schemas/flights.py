@@ -7,7 +7,7 @@ from schemas.points import BBOX, GEOMETRY
 
 FLIGHTS = TableSchema(
     "flights",
-    5,
+    6,
     "One row for each flight of a dataset.",
     (
         text("flight_id", "As in its points."),
@@ -42,5 +42,6 @@ FLIGHTS = TableSchema(
         Column("acceptance", pa.string(), "The limits, with the figures that decided.", nullable=True),
         Column("name", pa.string(), "Of its card in a season, as `flight` in flights.csv; else null.", nullable=True),
         Column(GEOMETRY, pa.binary(), "The footprint of its points: a MultiPolygon as WKB.", frame="dataset CRS"),
+        Column("caution", pa.string(), "Why only --no-strict has let it in; else null.", nullable=True),
     ),
 )

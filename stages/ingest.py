@@ -94,7 +94,7 @@ def _save(flight: IngestedFlight, root: str, context: Context) -> None:
 def _list_notes(flight: IngestedFlight, config: IngestConfig) -> Iterator[str]:
     if sorties := flight.facts.sorties:
         yield f"{len(sorties)} sorties, each of one camera on one take-off (see ingest.sorties):" + "".join(
-            f"\n  {sortie.describe()}" for sortie in sorties
+            f"\n  {sortie.describe(with_serial=True)}" for sortie in sorties
         )
     yield from flight.georeferenced.sound_clocks
     if config.use_positions:

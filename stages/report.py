@@ -22,6 +22,7 @@ from pipeline.report.letterhead import load_letterhead
 from pipeline.report.overlays import check_overlays, load_overlays
 from pipeline.report.run_data import RunData
 from stages.runs.archived_runs import describe_earlier_points
+from stages.runs.delivery import find_acceptance
 from stages.runs.registry import CONFIG_MODELS
 from stages.runs.results import has_dense_points
 from stages.runs.settings import ReportConfig
@@ -47,7 +48,12 @@ def run(config: ReportConfig, context: Context) -> str:
     records = {name: _restate_settings(name, records) for name in records}
     paths = {name: path for name, path in paths.items() if path.exists()}
     accept = context.configuration.sections.get("accept")
-    run_data = RunData(paths, records, temperature_settings(context.configuration), accept=accept)
+    if accept and accept.vertical_m:
+        # The acceptance tests them, so they count in the key.
+        context.setting("export.surfaces")
+    acceptance = find_acceptance(context.folder, context.configuration)
+    temperature = temperature_settings(context.configuration)
+    run_data = RunData(paths, records, temperature, accept=accept, acceptance=acceptance)
     if points := run_data.dense_points or run_data.points:
         orthophoto = paths[PRODUCTS["orthophoto"]] / ORTHOPHOTO_FILE if "orthophoto" in records else None
         run_data = replace(run_data, surface=open_surface(context.folder, points, context), orthophoto=orthophoto)

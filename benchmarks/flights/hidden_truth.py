@@ -32,6 +32,7 @@ from benchmarks.flights.flight_data import CACHE
 from benchmarks.flights.flights_table import add_run_options, print_heading, print_row
 from benchmarks.flights.log_damages import DAMAGES
 from benchmarks.support.map_scores import stage_facts
+from benchmarks.support.measured import allow_unusable
 from benchmarks.support.photo_sets import shared_folder
 from pipeline.engine.run_folder import RunFolder
 from pipeline.geometry.arrays import Ints
@@ -143,7 +144,8 @@ def run_case(options: argparse.Namespace, case: Case) -> int:
     if options.first and (folder / "run" / "points").is_dir():
         command += ["--from", options.first]
     with (folder / "log").open("wb") as log:
-        return subprocess.run([*command, "--jobs", "1"], stdout=log, stderr=log, check=False).returncode
+        code = subprocess.run([*command, "--jobs", "1"], stdout=log, stderr=log, check=False).returncode
+    return allow_unusable(code, folder / "log")
 
 
 def _read_heights(run: Path) -> dict[str, pd.DataFrame]:

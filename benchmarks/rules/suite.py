@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+from benchmarks.support.measured import allow_unusable
 from stages.commands import app
 
 Figures = Mapping[str, float]
@@ -56,4 +57,4 @@ def run_command(words: Sequence[str | Path], log: Path, **options: Any) -> int:
             stack.enter_context(mock.patch.object(module, "run", partial(module.run, options=record)))
         code = app.run([*map(str, words), "--jobs", "1"])
     log.write_text(output.getvalue(), encoding="utf-8")
-    return code
+    return allow_unusable(code, log)

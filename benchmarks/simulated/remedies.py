@@ -142,7 +142,7 @@ def _judge(run: Path, settings: _Settings | None) -> tuple[str, set[str]]:
         words = [f"--set={key}={value}" for key, value in settings.items() if value is not None]
         words = [word.replace("--set=ingest.photos", "--photos") for word in words]
         last = "score" if "score.lidar" in settings else "fuse"
-        if (done := epitransfer("run", "--out", run, "--to", last, "--jobs", "1", *words)).returncode:
+        if (done := epitransfer("run", "--out", run, "--to", last, "--no-strict", "--jobs", "1", *words)).returncode:
             return done.stderr[done.stderr.find("error[") :].partition("\n")[0], set()
     status = json.loads(epitransfer("status", run, "--json").stdout)
     return status["verdict"], {reason.partition(":")[0] for reason in status["verdict_reasons"]}

@@ -66,10 +66,16 @@ def measured(command: Sequence[str | Path], log: Path, *, check: bool = True) ->
             processes.look()
             time.sleep(_INTERVAL_S)
         wall = time.perf_counter() - start
-    if check and process.returncode:
+    code = allow_unusable(process.returncode, log)
+    if check and code:
         last = log.read_text(encoding="utf-8", errors="replace")[-2000:]
-        raise RuntimeError(f"{command[0]} ended with {process.returncode}:\n{last}")
-    return Cost(wall, processes.cpu_s, processes.peak_mib, process.returncode)
+        raise RuntimeError(f"{command[0]} ended with {code}:\n{last}")
+    return Cost(wall, processes.cpu_s, processes.peak_mib, code)
+
+
+def allow_unusable(exit_code: int, log: Path) -> int:
+    """0 for a run whose map is finished but unusable. It is measured too, beside versions without `--no-strict`."""
+    return 0 if exit_code and b"error[E-VERDICT-01]" in log.read_bytes() else exit_code
 
 
 def peak_memory_mib() -> float:

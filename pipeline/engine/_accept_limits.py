@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterator, Mapping
-from dataclasses import replace
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
 from pipeline.engine._acceptance import Acceptance, Criterion
-from pipeline.engine._checkpoints import BOTH_CAUSES, find_far_checkpoints, label_far_checkpoints, list_unmeasured
+from pipeline.engine._checkpoints import (
+    BOTH_CAUSES,
+    find_far_checkpoints,
+    label_far_checkpoints,
+    list_unmeasured,
+    measure_open_rmse,
+)
 from pipeline.engine._error_bounds import ErrorBound, GateFigure, find_gate_figure
 from pipeline.engine.assessment import Assessment, Evidence, assess
 from pipeline.engine.facts import NO_FIT, FlownCoverage, RunFacts
-from pipeline.engine.findings import describe_small_score
+from pipeline.engine.findings import describe_small_score, list_refuted_errors
 from pipeline.engine.progress import list_first, pluralize
 from pipeline.engine.verdict import Judgement, Verdict, is_unusable
 
@@ -26,6 +31,7 @@ _ERRORS = {
     "within": "the relative vertical error",
 }
 _TYPED_NUMBER = re.compile(r"\s*+([-+]?[\d.,]++(?:e[-+]?\d++)?)(.*)")
+_MAY_BE_THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2},\d{3}")
 # How many of each make one.
 _PER_METRE = {
     **dict.fromkeys(("", "m", "metre", "metres", "meter", "meters"), 1.0),
@@ -37,6 +43,7 @@ _PER_METRE = {
 }
 _PER_SHARE = {"": 1.0, "%": 100.0}
 _IMPROVE = "add control points (refine.control_points), or tie the map to LiDAR (refine.reference)"
+_CHECK_REFERENCE = "either the reference or the map is wrong: check the reference, and remove it from [score] if it is"
 _MOST_NAMES = 4
 
 
@@ -47,6 +54,8 @@ def _parse_limit(units: Mapping[str, float], example: str, given: Any) -> Any:
     found = _TYPED_NUMBER.fullmatch(str(given).lower())
     if found is None or (unit := "".join(found[2].split())) not in units:
         raise ValueError(f"a limit such as {example}; for none, remove the key")
+    if _MAY_BE_THOUSANDS.fullmatch(found[1]):
+        raise ValueError(f"{found[1].replace(',', '')} or {found[1].replace(',', '.')}: this comma may mean either")
     return float(found[1].replace(",", ".")) / units[unit]
 
 
@@ -85,18 +94,30 @@ class AcceptConfig(BaseModel):
         return None if self.coverage is None else True
 
 
-def add_acceptance(judgement: Judgement | None, config: AcceptConfig | None, facts: RunFacts) -> Judgement | None:
-    """The verdict with the result of `[accept]`, if there are both."""
-    if judgement is None or config is None:
-        return judgement
-    return replace(judgement, acceptance=check_acceptance(config, facts, judgement))
+def check_acceptance(
+    config: AcceptConfig, facts: RunFacts, judgement: Judgement | None, surfaces: Sequence[Mapping[str, float]] = ()
+) -> Acceptance:
+    """Tests a map against the limits. A figure that is not known fails.
 
-
-def check_acceptance(config: AcceptConfig, facts: RunFacts, judgement: Judgement | None) -> Acceptance:
-    """Tests a map against the limits. A figure that is not known fails."""
+    `surfaces` has the errors of each delivered surface at the checkpoints, m, by their names.
+    """
     if judgement is None:
         return Acceptance((Criterion(False, "the run has no finished map"),))
-    return Acceptance(tuple(_list_criteria(config, facts, judgement)))
+    criteria = list(_list_criteria(config, facts, judgement))
+    if config.vertical_m and not is_unusable(judgement):
+        criteria += _check_surfaces(surfaces, config.vertical_m)
+    return Acceptance(tuple(criteria))
+
+
+def _check_surfaces(surfaces: Sequence[Mapping[str, float]], limit_m: float) -> Iterator[Criterion]:
+    """The worst decides. A checkpoint is otherwise measured at its marks, which a surface smooths over."""
+    if not (measured := [*filter(None, map(measure_open_rmse, surfaces))]):
+        return
+    rmse_m, count = max(measured)
+    finding = f"has an RMSE of {_format_beside(rmse_m, limit_m)} m at {pluralize(count, 'checkpoint')}"
+    limit = f"accept.vertical_m = {float(f'{limit_m:.6g}')}"
+    remedy = "make the surface from [dense] points and in its own cells, or deliver only the points"
+    yield Criterion(rmse_m <= limit_m, f"the delivered surface {finding} ({limit})", remedy)
 
 
 def _list_criteria(config: AcceptConfig, facts: RunFacts, judgement: Judgement) -> Iterator[Criterion]:
@@ -123,9 +144,12 @@ def _check_error(
         statement = f"{_ERRORS[name]} is not known: an earlier version left out the far-off {list_first(unmeasured)}"
         return Criterion(False, f"{statement} ({limit})", "run the flight again (epitransfer run --out RUN)")
     if _is_refuted_by_misfit(facts, limit_m):
-        remedy = "either the reference or the map is wrong: check the reference, and remove it from [score] if it is"
-        return Criterion(False, f"{_ERRORS[name]} is not known: {NO_FIT} ({limit})", remedy)
-    figure = find_gate_figure(facts, assessment, name, must_be_measured=must_be_measured)
+        return Criterion(False, f"{_ERRORS[name]} is not known: {NO_FIT} ({limit})", _CHECK_REFERENCE)
+    is_refuted = name in list_refuted_errors(facts)
+    figure = find_gate_figure(facts, assessment, name, must_be_measured=must_be_measured or is_refuted)
+    if is_refuted and math.isinf(figure.value_m):
+        statement = f"{_ERRORS[name]} is not known: the score refutes its prediction, and does not measure all of it"
+        return Criterion(False, f"{statement} ({limit})", f"{_CHECK_REFERENCE}; or {_suggest_measurement(facts, name)}")
     finding, remedy = _explain_figure(facts, figure, name, limit_m)
     return Criterion(figure.value_m <= limit_m, f"{_ERRORS[name]} {finding} ({limit})", remedy)
 

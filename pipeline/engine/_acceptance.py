@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from pipeline.engine.errors import UnusableMapError
-
 
 @dataclass(frozen=True, slots=True)
 class Criterion:
@@ -51,16 +49,3 @@ def acceptance_fields(acceptance: Acceptance | None) -> dict[str, bool | str | N
     if acceptance is None:
         return {"accepted": None, "acceptance": None}
     return {"accepted": acceptance.is_accepted, "acceptance": str(acceptance)}
-
-
-def refuse_unaccepted(acceptance: Acceptance | None, where: object) -> None:
-    """Raises an error with exit code 8 if a limit is missed."""
-    if acceptance and not acceptance.is_accepted:
-        remedy = acceptance.remedy or "improve the map as its report says"
-        raise UnusableMapError(
-            "E-ACCEPT-01",
-            "the map fails [accept]; nothing was delivered, and earlier files stay",
-            where=str(where),
-            found=acceptance.reason,
-            hint=f"{remedy}; or change the limits in [accept]",
-        )

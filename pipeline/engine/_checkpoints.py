@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from statistics import median
 
 from pipeline.engine._rounding import format_metres
@@ -27,6 +27,12 @@ def is_vegetated(name: str) -> bool:
 def list_open_points(checked: CheckpointErrors | None) -> list[SurveyError]:
     """Those that are not vegetated."""
     return [point for point in checked.points if not is_vegetated(point.name)] if checked else []
+
+
+def measure_open_rmse(errors_m: Mapping[str, float]) -> tuple[float, int] | None:
+    """The RMSE of the errors at the checkpoints that are not vegetated, m, and their number; None without any."""
+    counted_m = [error_m for name, error_m in errors_m.items() if not is_vegetated(name)]
+    return (math.hypot(*counted_m) / math.sqrt(len(counted_m)), len(counted_m)) if counted_m else None
 
 
 def list_judged_points(facts: RunFacts) -> list[SurveyError]:

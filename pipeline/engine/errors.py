@@ -94,7 +94,13 @@ class TooManyFailuresError(EpiTransferError):
 
 
 class UnusableMapError(TooManyFailuresError):
-    """The run is complete, but its verdict is `unusable` and the command is strict."""
+    """The run is complete, but its map is unfit: it is `unusable`, or fails `[accept]`."""
+
+
+class OutOfDateError(UsageError):
+    """An input or a setting has changed since the result was made."""
+
+    exit_code = 9
 
 
 def quote(word: object) -> str:

@@ -7,6 +7,7 @@ import re
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
+from typing import NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -74,6 +75,19 @@ class ProductOptions:
 
 
 OWN_PRODUCT = ProductOptions()
+
+
+class SurfaceCut(NamedTuple):
+    """What decides the heights of a delivered surface."""
+
+    cell_m: float | None
+    max_quality: int | None
+
+
+def find_surface_cut(product: Product | None, cell_m: float | None, max_quality: int | None) -> SurfaceCut | None:
+    """That of the surface in a file; None if it has none. In a web map, the cell is only that of the mosaics."""
+    cuts = {Product.SURFACE: SurfaceCut(cell_m, max_quality), Product.WEBMAP: SurfaceCut(None, max_quality)}
+    return cuts.get(product) if product else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,6 +182,12 @@ class ExportFile(BaseModel):
     max_depth: float | None = None
     plain: bool = False
 
+    @property
+    def surface(self) -> SurfaceCut | None:
+        """As `find_surface_cut`. A GeoTIFF has the surface by default."""
+        is_default = not (self.product or self.index) and self.to.lower().endswith((".tif", ".tiff"))
+        return find_surface_cut(Product.SURFACE if is_default else self.product, self.cell, self.max_quality)
+
 
 class ExportConfig(BaseModel):
     """The files that `epitransfer run` writes after the stages."""
@@ -186,3 +206,8 @@ class ExportConfig(BaseModel):
         description="File of outlines that all maps are cut to, unless they have an `area` of their own",
         json_schema_extra={"path": True},
     )
+
+    @property
+    def surfaces(self) -> list[SurfaceCut]:
+        """Those in its files."""
+        return [file.surface for file in self.files if file.surface]

@@ -470,11 +470,11 @@ def _no_ground(facts: RunFacts) -> str | None:
     return f"the reference is a terrain model, and {NO_GROUND} to compare with it"
 
 
-def _misplaced(facts: RunFacts) -> str | None:
-    """Each part of the registration against the predicted sigmas. A reference may be shifted, but is not turned."""
+def _describe_offsets(facts: RunFacts) -> dict[str, str]:
+    """The parts of the registration that exceed their predicted sigmas. A reference may be shifted, but not turned."""
     found, expected = facts.score.registration, facts.fuse.accuracy
     if found is None or expected is None:
-        return None
+        return {}
 
     def is_off(error: Estimate | None, predicted_m: float | None, of_reference_m: float = 0.0) -> bool:
         if error is None or predicted_m is None:
@@ -495,19 +495,40 @@ def _misplaced(facts: RunFacts) -> str | None:
         "tilt_deg": (found.by_tilt_m, expected.within_m, 0.0),
         "scale_percent": (found.by_scale_m, level_m, 0.0),
     }
-    texts = []
+    texts = {}
     # Several parts may add up.
     if is_off(found.horizontal_m, level_m, across_m):
-        off_m = require(found.horizontal_m).value
-        texts.append(f"{format_metres(off_m)} off horizontally (predicted: {format_metres(require(level_m))})")
+        off = format_metres(require(found.horizontal_m).value)
+        texts["horizontal_m"] = f"{off} off horizontally (predicted: {format_metres(require(level_m))})"
     for name, text in describe_parameters(found).items():
         moved, predicted_m, of_reference_m = parts[name]
         if is_off(moved, predicted_m, of_reference_m):
             effect = "" if name in SHIFTS else f", which moves a typical point by {format_metres(require(moved).value)}"
-            texts.append(f"{text}{effect} (predicted: {format_metres(require(predicted_m))})")
-    if not texts:
+            texts[name] = f"{text}{effect} (predicted: {format_metres(require(predicted_m))})"
+    return texts
+
+
+def _misplaced(facts: RunFacts) -> str | None:
+    if not (texts := _describe_offsets(facts)):
         return None
-    return ". ".join([f"it is {'; and '.join(texts)}", *_list_own_causes(facts)])
+    return ". ".join([f"it is {'; and '.join(texts.values())}", *_list_own_causes(facts)])
+
+
+def list_refuted_errors(facts: RunFacts) -> set[str]:
+    """Those of "horizontal", "vertical" and "within" whose predictions the score contradicts."""
+    offsets = _describe_offsets(facts).keys()
+    refuted = set()
+    if offsets - {"up_m", "tilt_deg"} or _find_failed_scale(facts):
+        refuted.add("horizontal")
+    if "up_m" in offsets or _other_heights(facts):
+        refuted.add("vertical")
+    if "tilt_deg" in offsets or _find_failed_part(facts) or _find_failed_depths(facts):
+        refuted |= {"within", "vertical"}
+        # Over relief, a map in the wrong place looks tilted or bent.
+        registered = facts.score.registration
+        if registered and not (registered.east_m and registered.north_m):
+            refuted.add("horizontal")
+    return refuted
 
 
 def _list_own_causes(facts: RunFacts) -> Iterator[str]:

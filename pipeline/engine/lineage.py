@@ -141,9 +141,11 @@ def update_command(folder: RunFolder, stage: str, last: str = "") -> str:
     return f"epitransfer run --out {quote(folder.root)}" + (f" --to {last}" if last else "")
 
 
-def outdated_error(folder: RunFolder, stage: str, changed: list[str], last: str = "") -> UsageError:
+def outdated_error(
+    folder: RunFolder, stage: str, changed: list[str], last: str = "", kind: type[UsageError] = UsageError
+) -> UsageError:
     """The error for a command, or the stage `last`, that needs the results of an outdated stage."""
-    return UsageError(
+    return kind(
         "E-RUN-18", f"the results of {stage} are out of date and no longer fit the rest of the run",
         where=str(folder.root), found=f"changed since {stage} ran: {', '.join(changed)}",
         hint=update_command(folder, stage, last),

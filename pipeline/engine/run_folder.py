@@ -17,7 +17,6 @@ from typing import Any
 
 from filelock import FileLock, Timeout
 
-from pipeline.engine._accept_limits import AcceptConfig, add_acceptance
 from pipeline.engine._locks import check_locks
 from pipeline.engine.config import WorkflowSource
 from pipeline.engine.digests import FileDigests, digest_json
@@ -127,17 +126,10 @@ class RunFolder:
 
     @property
     def judgement(self) -> Judgement | None:
-        """The verdict on the map; None before `fuse`, and while the facts are not those of the points."""
+        """The verdict, without `[accept]`; None before `fuse`, and while the facts are not those of the points."""
         if replaced_inputs(self.manifest.get("stages", {}), "fuse"):
             return None
-        facts = self.facts
-        return add_acceptance(judge_run(facts), self.accept, facts)
-
-    @property
-    def accept(self) -> AcceptConfig | None:
-        """The section `[accept]` of the last run."""
-        limits = self.manifest.get("workflow", {}).get("accept")
-        return None if limits is None else AcceptConfig.model_validate(limits)
+        return judge_run(self.facts)
 
     @property
     def uncommitted_stages(self) -> list[str]:

@@ -140,12 +140,12 @@ def configuration_key_parts(stage: Stage, folder: RunFolder, configuration: Conf
     parts |= read_setting_parts(stage, folder, configuration)
     for key in stage.reads_settings:
         parts[key] = setting_for_key(configuration, key, digests)
-    parts |= _source_parts(stage, folder, config)
+    parts |= digest_sources(stage, folder, config)
     # Through JSON, so that it compares equal with the stored record.
     return json.loads(json.dumps(parts, default=str))
 
 
-def _source_parts(stage: Stage, folder: RunFolder, config: StageConfig) -> dict[str, Any]:
+def digest_sources(stage: Stage, folder: RunFolder, config: StageConfig) -> dict[str, Any]:
     """The digest and the place of the source files. Those that are gone count as unchanged."""
     record = folder.stage_record(stage.name)
     known = {name: value for name, value in (record or {}).get("parts", {}).items() if name in _SOURCE_PARTS}

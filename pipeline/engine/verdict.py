@@ -9,7 +9,6 @@ from enum import StrEnum
 from typing import Any
 
 from pipeline.engine._acceptance import Acceptance, acceptance_fields
-from pipeline.engine.errors import UnusableMapError
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.findings import FINDINGS, Doubt
 from pipeline.engine.progress import say
@@ -47,7 +46,7 @@ class ComparisonDoubt(StrEnum):
 class VerdictReason:
     """One reason why a map is not good."""
 
-    doubt: Doubt | ComparisonDoubt
+    doubt: str  # a `Doubt` or a `ComparisonDoubt`; in a dataset, also one of an earlier version
     text: str  # what was found, and what to do
     verdict: Verdict = Verdict.CHECK
 
@@ -107,6 +106,8 @@ class Judgement:
     # What an export states beside it: the flight, the version, and the errors of the map.
     metadata: Mapping[str, Any] = field(default_factory=dict, compare=False)
     acceptance: Acceptance | None = None  # the result of `[accept]`; None without that section
+    caution: str = ""  # that the map is out of date, or was delivered although it is unfit
+    flights: tuple[Mapping[str, Any], ...] = ()  # of a file that is cut from a dataset, each with its own verdict
 
     @property
     def is_refused(self) -> bool:
@@ -116,7 +117,7 @@ class Judgement:
     @property
     def needs_warning(self) -> bool:
         """Whether what is made of the map must say so."""
-        return self.is_refused or self.verdict is not Verdict.GOOD
+        return self.is_refused or bool(self.caution) or self.verdict is not Verdict.GOOD
 
     @property
     def verdict(self) -> Verdict:
@@ -136,8 +137,8 @@ class Judgement:
         return [f"Verdict: {self.verdict}{advice}.", *(reason.sentence for reason in self.reasons)]
 
     def describe(self) -> str:
-        """The same as one paragraph, after the result of `[accept]`."""
-        return " ".join(filter(None, (str(self.acceptance or ""), *self.sentences)))
+        """The same as one paragraph, after the caution and the result of `[accept]`."""
+        return " ".join(filter(None, (self.caution, str(self.acceptance or ""), *self.sentences)))
 
 
 def judge_run(facts: RunFacts) -> Judgement | None:
@@ -171,7 +172,9 @@ def join_judgements(by_name: Mapping[str, Judgement | None]) -> Judgement | None
     named = [replace(one, text=f"in the {name}, {one.text}") for name, its in known.items() for one in its.reasons]
     tested = {name: one.acceptance.criteria for name, one in known.items() if one.acceptance}
     criteria = tuple(replace(one, text=f"in the {name}, {one.text}") for name, its in tested.items() for one in its)
-    return replace(_worst_first(named), acceptance=Acceptance(criteria) if tested else None) if known else None
+    caution = " ".join(f"{name.capitalize()}: {one.caution}" for name, one in known.items() if one.caution)
+    joined = replace(_worst_first(named), acceptance=Acceptance(criteria) if tested else None, caution=caution)
+    return joined if known else None
 
 
 def verdict_fields(judgement: Judgement | None) -> dict[str, Any]:
@@ -182,7 +185,9 @@ def verdict_fields(judgement: Judgement | None) -> dict[str, Any]:
         **(acceptance_fields(judgement.acceptance) if judgement.acceptance else {}),
         "verdict": judgement.verdict.value,
         "verdict_reasons": [*map(str, judgement.reasons)],
+        **({"caution": judgement.caution} if judgement.caution else {}),
         **judgement.metadata,
+        **({"flights": list(judgement.flights)} if judgement.flights else {}),
     }
 
 
@@ -218,8 +223,12 @@ def acceptance_lines(judgement: Judgement | None) -> list[str]:
 
 
 def maker_lines(judgement: Judgement | None) -> list[str]:
-    """The flight, the version and the errors, as short comments in ASCII."""
-    return [f"{key} {json.dumps(value)}" for key, value in judgement.metadata.items()] if judgement else []
+    """The caution, the flights, the version and the errors, as short comments in ASCII."""
+    if judgement is None:
+        return []
+    cautions = [("caution", judgement.caution)] if judgement.caution else []
+    flights = [("flight", flight) for flight in judgement.flights]
+    return [f"{key} {json.dumps(value)}" for key, value in (*cautions, *judgement.metadata.items(), *flights)]
 
 
 def is_unusable(judgement: Judgement | None) -> bool:
@@ -234,16 +243,6 @@ def warn_of_verdict(judgement: Judgement | None) -> str:
     say(f"warning: {judgement.describe()}")
     answer = f"; {judgement.acceptance.answer.lower()}" if judgement.acceptance else ""
     return f"{answer}; verdict: {judgement.verdict}"
-
-
-def refuse_unusable(judgement: Judgement | None, where: object) -> None:
-    """Raises an UnusableMapError if the verdict is `unusable`."""
-    if judgement and is_unusable(judgement):
-        raise UnusableMapError(
-            "E-VERDICT-01", "the map is unusable; nothing was exported", where=str(where),
-            found=" ".join(one.sentence for one in judgement.reasons if one.verdict is Verdict.UNUSABLE),
-            expected="the verdict good or check", hint="to use the map all the same, leave out --strict",
-        )  # fmt: skip
 
 
 def _worst_first(reasons: Sequence[VerdictReason]) -> Judgement:

@@ -32,7 +32,7 @@ from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import quaternion_from_rotation
 from pipeline.images.image_files import RUN_IMAGES
 from pipeline.points.geoparquet import PointDataset, coordinates
-from pipeline.points.selection import WORST_QUALITY
+from pipeline.points.selection import WORST_QUALITY, empty_area_error
 from pipeline.readers.logs.colmap import HALF_PIXEL, MODEL_NAMES
 
 # COLMAP's mapper drops observations with a larger error too.
@@ -93,6 +93,8 @@ def write_colmap_model(
         tracks = _fit_to_colmap(_read_tracks(run / "observations", mapped, list(poses)), flight, poses)
     elif mapped is not None:
         say(f"warning: the model has no points, because this run stores no tracks: epitransfer run --out {run}")
+    if mapped is not None and mapped.area is not None:
+        poses, tracks = _drop_other_photos(poses, tracks)
     with new_folder(folder, overwrite=overwrite, provenance=provenance, parents=False) as temporary:
         for name, records in _pack_model(tables["frames"], flight.cameras, poses, tracks).items():
             (temporary / f"{name}.bin").write_bytes(b"".join([struct.pack("<Q", len(records)), *records]))
@@ -118,6 +120,15 @@ def _read_tracks(observations: Path, mapped: ModelPoints, frames: list[str]) -> 
         parts.append((enu_m, colour, before + point[used], image[used], numpy_columns(seen, ("u", "v"))[used]))
         before += points.num_rows
     return _Tracks(*map(np.concatenate, zip(*parts, strict=True)))
+
+
+def _drop_other_photos(poses: Mapping[str, CameraPose], tracks: _Tracks) -> tuple[dict[str, CameraPose], _Tracks]:
+    """Keeps those that show a point of the area. The others would tell where else the drone has been."""
+    if not len(tracks.image):
+        raise empty_area_error("no photo has a point of the model there")
+    numbers, renumbered = np.unique(tracks.image, return_inverse=True)
+    frames = list(poses)
+    return {frames[number]: poses[frames[number]] for number in numbers}, replace(tracks, image=renumbered)
 
 
 def _rows_by_image(tracks: _Tracks, images: int) -> list[Ints]:

@@ -485,6 +485,8 @@ def _is_remnant_of(present: Path, new: Path) -> bool:
 def _holds_only_verdict(path: Path) -> bool:
     optional = {
         *acceptance_fields(None),
+        "caution",
+        "flights",
         "flight_id",
         "epitransfer_version",
         *Assessment().to_columns(),

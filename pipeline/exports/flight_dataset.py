@@ -293,6 +293,7 @@ def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: As
         **acceptance_fields(verdict.acceptance if verdict else None),
         "verdict": judged.get("verdict", ""),
         "verdict_reasons": judged.get("verdict_reasons", "[]"),
+        "caution": judged.get("caution"),
         **errors.to_columns(),
         **{side.name: bound for side, bound in zip(BBOX, points.bounds, strict=True)},
         "crs": crs_label(points.crs),

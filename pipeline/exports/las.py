@@ -10,6 +10,7 @@ import struct
 import subprocess
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import UTC, date, datetime
 from functools import partial
 from pathlib import Path
@@ -172,9 +173,12 @@ def _own_records(points: PointDataset, verdict: Judgement | None) -> VLRList:
     """The verdict and the label as JSON. Most programs list only the descriptions."""
     records = VLRList()
     if verdict:
-        content = json.dumps(verdict_fields(verdict)).encode()
+        content = json.dumps(verdict_fields(replace(verdict, flights=()))).encode()
         answer = f"{verdict.acceptance.answer.lower()}; " if verdict.acceptance else ""
         records.append(laspy.VLR("EpiTransfer", 1, f"{answer}verdict: {verdict.verdict}", content))
+        # One record could not hold many flights.
+        for number, flight in enumerate(verdict.flights, 1):
+            records.append(laspy.VLR("EpiTransferCut", number, f"flight {number}", json.dumps(flight).encode()))
     if label := points.label:
         # Programs find the verdict by its user ID alone.
         description = f"made by version {label.version}"[:31]

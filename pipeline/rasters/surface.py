@@ -10,7 +10,7 @@ The raster, the orthophoto, the mesh, volumes and the report read it.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from functools import partial
 from pathlib import Path
@@ -149,6 +149,18 @@ class Surface:
     def with_cell(self, cell: float | None) -> Surface:
         """The same surface in other cells, in the unit of the CRS."""
         return replace(self, grid=Grid.covering(self.points.box, cell or self.spacing))
+
+    def measure_errors(self, places: Mapping[str, Floats]) -> dict[str, float]:
+        """The height minus that of each named place (3,) in the CRS, m; only where the surface has a height."""
+        surface = replace(self, recent={})
+        cell = self.grid.cell
+        unit_m = metres_per_unit(self.points.crs)[2]
+        errors_m = {}
+        for name, (x, y, z) in places.items():
+            cells = surface.read(Grid(x - cell / 2.0, y + cell / 2.0, cell, 1, 1))
+            if cells.is_known.item():
+                errors_m[name] = float(cells.height_m.item() - z * unit_m)
+        return errors_m
 
     def with_site(self, site: SiteOutline) -> Surface:
         """The surface in a site. If that knows the holes of the surface, the surface ends at its outline."""

@@ -12,13 +12,12 @@ from itertools import count
 
 import numpy as np
 
-from pipeline.engine._accept_limits import AcceptConfig, check_acceptance
+from pipeline.engine._accept_limits import AcceptConfig
 from pipeline.engine._checkpoints import is_vegetated, list_open_points, list_unmeasured
 from pipeline.engine._error_bounds import bound_by_checkpoints
 from pipeline.engine.facts import RunFacts, SurveyError
 from pipeline.engine.progress import list_first, pluralize
 from pipeline.engine.remarks import ASPRS_MIN_CHECKPOINTS
-from pipeline.engine.verdict import judge_run
 from pipeline.geometry.arrays import Floats
 
 _STANDARD = "ASPRS Positional Accuracy Standards for Digital Geospatial Data, Edition 2, Version 2 (2024)"
@@ -89,6 +88,7 @@ def state_accuracy(
     accept: AcceptConfig | None,
     surface_errors_m: Mapping[str, float],
     *,
+    is_accepted: bool | None = None,
     is_sigma_given: bool = False,
 ) -> list[tuple[str, str]]:
     """A name and a statement for each test; none without checkpoints, or if an earlier version has measured them.
@@ -107,7 +107,6 @@ def state_accuracy(
         return [("Vertical (NVA)", "Not tested: all checkpoints are marked as vegetated."), *last]
 
     points, unmeasured = list_open_points(checked), list_unmeasured(facts)
-    is_accepted = check_acceptance(accept, facts, judge_run(facts)).is_accepted if accept else None
     standing = _Standing(is_accepted, bound.spans_map and not unmeasured)
     limits = accept or AcceptConfig()
     horizontal = [_Test.of(points, is_horizontal=True)]

@@ -1,4 +1,4 @@
-"""A report goes to customers, so it names files without the folders of the user's machine."""
+"""A report goes to customers. So it has neither the folders of the user's machine, nor the text of the inputs."""
 
 from __future__ import annotations
 
@@ -11,6 +11,15 @@ from typing import Any, TypeVar
 from pipeline.engine._texts import rewrite_texts
 
 _Texts = TypeVar("_Texts")
+# What a reader has found in a file that it skips.
+_OF_SKIPPED_FILE = re.compile(r"( is skipped: .*?) \(.*", re.DOTALL)
+# Readers quote as `repr` does. The quotes of a hint follow `--set`.
+_QUOTATION = re.compile(r"""(?<!\w)(?<!--set )b?('(\\.|[^'\\])*'|"[^"']*'[^"]*")(?!\w)""")
+
+
+def hide_quotations(message: str) -> str:
+    """A warning or a problem without the text that a reader has not understood. That may be a password."""
+    return _QUOTATION.sub("…", _OF_SKIPPED_FILE.sub(r"\1", message))
 
 
 def hide_folder(location: str) -> str:

@@ -8,6 +8,7 @@ const byId = id => document.getElementById(id);
 
 const earlier = [];
 let fits, tiles = [], point = 0, active = 0, spanPx = CLOSE_PX, showsSigns = true, savedText = formatList();
+let knownWork = null;  // As this tab has last read or written it
 let opened = null, browsed = 0;  // In an album: the photo that is shown alone, and the last such one
 
 function element(tag, className, ...children) {
@@ -24,11 +25,35 @@ function tell(text) {
 
 function remember() {
   try {
-    localStorage.setItem(STORAGE, JSON.stringify({ state, point, savedText }));
+    // Another tab may have stored newer work, so only a change is written.
+    const work = JSON.stringify({ state, savedText });
+    if (work !== knownWork) localStorage.setItem(STORAGE, work);
+    knownWork = work;
+    localStorage.setItem(STORAGE + " point", point);
   } catch {
     window.onbeforeunload = () => formatList() !== savedText || null;
     tell("This browser keeps nothing after a reload. Save your marks before you leave.");
   }
+}
+
+// Takes the stored work, and says whether it differs from that of this tab.
+function recall() {
+  const before = knownWork;
+  try {
+    ({ state, savedText } = JSON.parse(localStorage.getItem(STORAGE)) ?? { state, savedText });
+    knownWork = JSON.stringify({ state, savedText });
+  } catch {
+    // `remember` says that there is no storage.
+  }
+  return knownWork !== before;
+}
+
+function followOtherTab() {
+  if (!recall()) return;
+  // An undo would take the work of that tab back too.
+  earlier.length = 0;
+  fits = solve();
+  update();
 }
 
 function change(edit) {
@@ -361,10 +386,14 @@ byId("strip").replaceChildren(...(album?.photos ?? []).map((view, v) => Object.a
   { title: view.image, onclick: () => show(point, v) })));
 new ResizeObserver(() => { arrange(); tiles.forEach(draw); }).observe(byId("views"));
 
+// A tab in the background may miss the first of these events.
+for (const kind of ["storage", "keydown", "pointerdown"]) window.addEventListener(kind, followOtherTab, true);
+
+recall();
 try {
-  ({ state, point, savedText } = JSON.parse(localStorage.getItem(STORAGE)) ?? { state, point, savedText });
+  point = Number(localStorage.getItem(STORAGE + " point"));
 } catch {
-  // `remember` says that there is no storage.
+  // As in `recall`.
 }
 fits = solve();
 show(point);

@@ -26,7 +26,7 @@ from pipeline.report import error_figures, map_figures, photo_figures, summary
 from pipeline.report._asprs import SCOPE, state_accuracy
 from pipeline.report._camera_shifts import CameraShifts
 from pipeline.report._delivered_heights import measure_surface_errors
-from pipeline.report._folders import hide_folder, hide_input_folders
+from pipeline.report._folders import hide_folder, hide_input_folders, hide_quotations
 from pipeline.report.figures import (
     MISSING,
     Figure,
@@ -174,7 +174,9 @@ def list_checkpoint_tables(run: RunData, checkpoints: Mapping[str, Any] | None) 
         return [errors]
     stage = "score" if run.recorded.score.checkpoints else "refine"
     is_given = not run.is_default(stage, "control_sigma_m")
-    if not (rows := state_accuracy(run.recorded, run.accept, surface_errors_m, is_sigma_given=is_given)):
+    is_accepted = run.acceptance.is_accepted if run.acceptance else None
+    rows = state_accuracy(run.recorded, run.accept, surface_errors_m, is_accepted=is_accepted, is_sigma_given=is_given)
+    if not rows:
         return [errors]
     statements = ReportTable("Accuracy statement (ASPRS)", (), tuple(rows), SCOPE, texts=frozenset({1}))
     rmse = f"RMSE_H {checkpoints['rmse_h_m']:.3f} m, RMSE_V {checkpoints['rmse_v_m']:.3f} m"
@@ -376,7 +378,7 @@ def frame_table(run: RunData) -> ReportTable | None:
         problems = unmapped[name].text if name in unmapped else "", row["problem"], of_poses.get(name)
         if any(problems) or not row["usable"]:
             is_used = row["usable"] and name not in unmapped
-            rows.append((name, "yes" if is_used else "no", "; ".join(filter(None, problems))))
+            rows.append((name, "yes" if is_used else "no", hide_quotations("; ".join(filter(None, problems)))))
     if not rows:
         return None
     return ReportTable("Frames with a problem", ("Frame", "Used", "Problem"), tuple(rows), texts=frozenset({2}))

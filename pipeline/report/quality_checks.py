@@ -9,6 +9,7 @@ from typing import Any
 from pipeline.engine.assessment import QualityIssue, assess
 from pipeline.engine.verdict import Gaps, Judgement
 from pipeline.rasters.coverage import Coverage
+from pipeline.report._folders import hide_quotations
 from pipeline.report.run_data import RunData
 
 # Serious are the reasons of the verdict, and nothing else.
@@ -60,12 +61,12 @@ def find_issues(run: RunData, numbers: Numbers) -> list[QualityIssue]:
 
 def list_serious_issues(judgement: Judgement | None) -> list[QualityIssue]:
     """The reasons of a verdict."""
-    return [QualityIssue(one.doubt.value, SERIOUS, one.sentence) for one in (judgement.reasons if judgement else ())]
+    return [QualityIssue(str(one.doubt), SERIOUS, one.sentence) for one in (judgement.reasons if judgement else ())]
 
 
 def _stage_warnings(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     for stage, record in reversed([*run.records.items()]):
-        for text in record.get("warnings", []):
+        for text in map(hide_quotations, record.get("warnings", [])):
             yield QualityIssue(WARNING_OF + stage, CAUTION, text[:1].upper() + text[1:])
         if stage in _FAILED_ITEMS and (items := record.get("items") or {}).get("failed"):
             text = f"{items['failed']} of {items['total']} {_FAILED_ITEMS[stage]}."

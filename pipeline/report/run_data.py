@@ -6,7 +6,7 @@ import json
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -15,7 +15,8 @@ import numpy as np
 import pyarrow as pa
 import shapely
 
-from pipeline.engine._accept_limits import AcceptConfig, add_acceptance
+from pipeline.engine._accept_limits import AcceptConfig
+from pipeline.engine._acceptance import Acceptance
 from pipeline.engine._checkpoints import find_far_checkpoints, label_far_checkpoints
 from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.facts import PlacedBy, RunFacts, UnmappedPhoto
@@ -49,6 +50,7 @@ class RunData:
     area: shapely.Geometry | None = None  # in the CRS of the points; nothing beyond it may be shown
     overlays: Sequence[Overlay] = ()
     accept: AcceptConfig | None = None
+    acceptance: Acceptance | None = None  # the result of these limits
 
     @cached_property
     def recorded(self) -> RunFacts:
@@ -58,7 +60,8 @@ class RunData:
     @cached_property
     def judgement(self) -> Judgement | None:
         """The verdict on the map; None without points."""
-        return add_acceptance(judge_run(self.recorded), self.accept, self.recorded)
+        judgement = judge_run(self.recorded)
+        return judgement and replace(judgement, acceptance=self.acceptance)
 
     @cached_property
     def frames(self) -> pa.Table:
@@ -330,7 +333,7 @@ def control_point_places(run: RunData) -> dict[str, Floats]:
 
 def checkpoint_places(run: RunData) -> dict[str, Floats]:
     """The same for the checkpoints, as surveyed."""
-    return _place_on_maps(run, run.recorded.refine.checkpoint_places_m | run.recorded.score.checkpoint_places_m)
+    return _place_on_maps(run, run.recorded.checkpoint_places_m)
 
 
 def label_checkpoints(run: RunData) -> dict[str, str]:

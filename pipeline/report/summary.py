@@ -89,7 +89,10 @@ def summarize_verdict(judgement: Judgement | None, lines: tuple[Line, ...]) -> O
         FINDINGS[Doubt(reason.doubt)].meaning if reason.doubt in FINDINGS else reason.sentence
         for reason in judgement.reasons
     )
-    overview = Overview(judgement.verdict, judgement.meaning, tuple(doubts), lines, str(judgement.gaps or ""))
+    meaning = judgement.meaning
+    if judgement.caution:
+        meaning = f"{judgement.caution} {meaning if judgement.verdict is not Verdict.GOOD else ''}".strip()
+    overview = Overview(judgement.verdict, meaning, tuple(doubts), lines, str(judgement.gaps or ""))
     if (acceptance := judgement.acceptance) is None:
         return overview
     return replace(overview, accepted=acceptance.is_accepted, answer=acceptance.answer, evidence=acceptance.reason)

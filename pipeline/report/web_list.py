@@ -64,6 +64,7 @@ def _describe(folder: Path) -> Entry:
     # The map fills only a part of its top tile.
     edge = site["pyramid"]["cell"] * site["pyramid"]["tile_px"] * 2 ** site["pyramid"]["top"]
     told = {"name": folder.parent.name, "date": site["date"] or "", "link": link, "picture": picture}
+    told |= {"caution": site.get("caution", "")}
     told |= {"accepted": site.get("accepted"), "answer": site.get("acceptance", "").partition(":")[0]}
     return (
         told

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -25,58 +25,97 @@ class StoredFlight:
 
 
 def store_flights(
-    flights: Sequence[RunPoints], store: Callable[[RunPoints], StoredFlight], datasets: Sequence[FlightDataset]
+    flights: Sequence[RunPoints],
+    store: Callable[[RunPoints], StoredFlight],
+    datasets: Sequence[FlightDataset],
+    set_aside: Collection[str] = (),
 ) -> tuple[list[StoredFlight], dict[RunPoints, EpiTransferError]]:
     """The flights that `store` has taken, and its errors for the others. It may add to `datasets`.
 
     After a stop at any write, the points and the table of some dataset have each flight. The next call ends the work.
+    The photos of a later day do not complete a flight whose id a season has `set_aside`.
     """
     stored: list[StoredFlight] = []
     refused: dict[RunPoints, EpiTransferError] = {}
     for flight in flights:
         try:
+            _check_id(flight, datasets)
             stored.append(store(flight))
         except (InputError, MissingInformationError) as error:
             refused[flight] = error
     for dataset in datasets:
         dataset.write_catalogue()
 
+    given = {flight.flight_id for flight in flights}
     for dataset in datasets:
-        if outdated := list(_list_outdated(dataset, stored, {flight.flight_id for flight in flights})):
+        if outdated := list(_list_outdated(dataset, stored, given, set_aside)):
             for flight_id in outdated:
                 dataset.remove(flight_id)
             dataset.write_catalogue()
     return stored, refused
 
 
-def _list_outdated(dataset: FlightDataset, stored: Sequence[StoredFlight], given: set[str]) -> Iterator[str]:
+def _check_id(flight: RunPoints, datasets: Sequence[FlightDataset]) -> None:
+    """Raises an error if a user has given the id of a stored flight to another one."""
+    for dataset in datasets:
+        row = dataset.rows.get(flight.flight_id)
+        if row is None or not flight.is_named or row["key"] == flight.key:
+            continue
+        photos = dataset.read_photos(flight.flight_id)
+        if photos and flight.photos and not photos & flight.photos.keys() and not _has_other_frames(row, flight):
+            raise MissingInformationError(
+                "E-COLLECT-03", f"another flight of the dataset has the id {flight.flight_id}", where=dataset.location,
+                hint="remove ingest.flight_id, or give this flight its own",
+            )  # fmt: skip
+
+
+def _list_outdated(
+    dataset: FlightDataset, stored: Sequence[StoredFlight], given: set[str], set_aside: Collection[str]
+) -> Iterator[str]:
     """The flights that have moved to another dataset, and those that have another id now."""
     homes = {one.flight.flight_id: one.dataset for one in stored}
     for flight_id, row in dataset.rows.items():
         if homes.get(flight_id, dataset) is not dataset:
             yield flight_id
-        elif flight_id not in given and (heirs := _find_heirs(row, dataset, stored)):
+        elif flight_id not in given and (heirs := _find_heirs(row, dataset, stored, set_aside)):
             for heir in heirs:
                 heir.replaced.append(flight_id)
             yield flight_id
 
 
-def _find_heirs(row: _Row, dataset: FlightDataset, stored: Sequence[StoredFlight]) -> list[StoredFlight]:
+def _find_heirs(
+    row: _Row, dataset: FlightDataset, stored: Sequence[StoredFlight], set_aside: Collection[str]
+) -> list[StoredFlight]:
     """Those that are the flight of a row. A flight gets another id with each change of its photos."""
     near = [one for one in stored if _may_be_same(row, one.flight)]
     photos = dataset.read_photos(row["flight_id"]) if near else set()
     heirs = [one for one in near if one.flight.continues(photos)]
-    if row["name"] is not None:
-        of_card = [one for one in near if one.flight.card == row["name"]]
-        if own := [one for one in of_card if one in heirs or _has_other_frames(row, one.flight)]:
-            return own
+
+    def is_later_state(one: StoredFlight) -> bool:
+        shared = photos & one.flight.photos.keys()
+        if not shared:
+            return _has_other_frames(row, one.flight)
+        return 2 * len(shared) > len(photos) and (one in heirs or row["flight_id"] not in set_aside)
+
+    of_card = [one for one in near if one.flight.card and one.flight.card == row["name"]]
+    if own := [*filter(is_later_state, of_card)]:
+        return own
     if not has_automatic_id(row):
         return []
     if all(one.flight.card is None for one in heirs):
-        # Without a card, a flight that has lost a photo may be meant as a second one.
-        return [one for one in heirs if photos < one.flight.photos.keys()]
+        heirs = [one for one in heirs if _corrects(one.flight, photos)]
     inherited = photos & set().union(*(one.flight.photos for one in heirs))
     return heirs if 2 * len(inherited) > len(photos) else []
+
+
+def _corrects(flight: RunPoints, photos: set[str]) -> bool:
+    """Whether a run is these photos with some added, removed or edited. If not, it may be meant as a second flight."""
+    removed = photos - flight.photos.keys()
+    added = flight.photos.keys() - photos
+    if not removed:
+        return bool(added)
+    # Two overlapping parts of a site each have several photos that the other lacks.
+    return not flight.is_named and (len(removed) == 1 or len(added) <= 1)
 
 
 def _may_be_same(row: _Row, flight: RunPoints) -> bool:

@@ -9,12 +9,12 @@ from typing import Any
 import numpy as np
 import shapely
 
-from pipeline.engine.errors import UsageError
+from pipeline.engine.errors import MissingInformationError, UnusableMapError, UsageError, quote
 from pipeline.engine.export_settings import Product
 from pipeline.engine.facts import require
 from pipeline.engine.output_folder import OutputFolder
 from pipeline.engine.progress import list_first, pluralize, say
-from pipeline.engine.verdict import Verdict
+from pipeline.exports.cut_verdicts import is_fit, judge_cut, name_flight
 from pipeline.exports.files import new_file, refuse_existing
 from pipeline.exports.flight_dataset import FlightDataset
 from pipeline.exports.formats import FormatKind
@@ -26,11 +26,14 @@ from pipeline.points.reprojection import convert_points
 from pipeline.points.selection import empty_area_error, select_area, select_quality
 from schemas.points import BBOX, GEOMETRY
 from stages.commands.export_requests import Export, ExportRequest
+from stages.runs.delivery import WAY_ROUND
 
 _Row = Mapping[str, Any]
 
 
-def export_dataset(folder: Path, request: ExportRequest, flights: Sequence[str], *, overwrite: bool) -> Export:
+def export_dataset(
+    folder: Path, request: ExportRequest, flights: Sequence[str], *, overwrite: bool, strict: bool
+) -> Export:
     """Opens only the files of the flights that are asked for and touch the area. Without `flights`, all count."""
     _check_request(folder, request)
     refuse_existing(request.to, overwrite=overwrite)
@@ -46,7 +49,11 @@ def export_dataset(folder: Path, request: ExportRequest, flights: Sequence[str],
         points.label = None
     points = select_quality(select_area(points, area), request.max_quality)
     rows = [row for row in rows if folder / row["file"] in points.files]
-    _warn_of_flights(rows, crs_height_datum(points.crs))
+    if strict:
+        _refuse_unfit(rows, folder)
+    if crs_height_datum(points.crs) in UNCONVERTIBLE:
+        _refuse_two_zeros(rows, area, folder)
+    judgement = judge_cut(rows)
     if request.crs:
         points, messages = convert_points(points, request.crs, None, {})
         for message in messages:
@@ -55,9 +62,9 @@ def export_dataset(folder: Path, request: ExportRequest, flights: Sequence[str],
     options = {"plain": True} if request.plain else {}
     request.to.parent.mkdir(parents=True, exist_ok=True)
     with new_file(request.to, points.crs, overwrite=overwrite, export_format=request.format) as path:
-        request.format.write(points, path, verdict=None, **options)
-    summary = f"{points.rows} points of {pluralize(len(rows), 'flight')}: {list_first([*map(_name_flight, rows)])}"
-    return Export(request.to, Product(rows[0]["product"]), summary)
+        request.format.write(points, path, verdict=judgement, **options)
+    summary = f"{points.rows} points of {pluralize(len(rows), 'flight')}: {list_first([*map(name_flight, rows)])}"
+    return Export(request.to, Product(rows[0]["product"]), summary, judgement)
 
 
 def _check_request(folder: Path, request: ExportRequest) -> None:
@@ -82,14 +89,10 @@ def _select_flights(dataset: FlightDataset, wanted: Sequence[str], folder: Path)
     if (unknown := [name for name in wanted if name not in known]) or not rows:
         raise UsageError(
             "E-EXPORT-11", "the dataset has no such flight", where=str(folder), found=list_first(unknown),
-            expected=list_first([*map(_name_flight, rows)]),
+            expected=list_first([*map(name_flight, rows)]),
             hint="in a season, the column `dataset` of flights.csv names the dataset of each flight",
         )  # fmt: skip
     return [row for row in rows if not wanted or {row["flight_id"], row["name"]} & {*wanted}]
-
-
-def _name_flight(row: _Row) -> str:
-    return str(row["name"] or row["flight_id"])
 
 
 def _join_bounds(rows: Sequence[_Row]) -> list[float]:
@@ -104,8 +107,26 @@ def _read_footprint(row: _Row) -> shapely.Geometry:
     return shapely.box(row["xmin"], row["ymin"], row["xmax"], row["ymax"])
 
 
-def _warn_of_flights(rows: Sequence[_Row], heights: str) -> None:
-    if doubtful := [f"{_name_flight(row)} ({row['verdict']})" for row in rows if row["verdict"] != Verdict.GOOD]:
-        say(f"warning: the verdict of some flights is not good: {list_first(doubtful)}")
-    if len(rows) > 1 and heights in UNCONVERTIBLE:
-        say("warning: these flights have no height datum, so each has its own zero of z")
+def _refuse_unfit(rows: Sequence[_Row], folder: Path) -> None:
+    if unfit := [name_flight(row) for row in rows if not is_fit(row)]:
+        raise UnusableMapError(
+            "E-VERDICT-01", "some flights are unfit or out of date; nothing was delivered", where=str(folder),
+            found=list_first(unfit), hint=f"choose the others with --flight; or, {WAY_ROUND}",
+        )  # fmt: skip
+
+
+def _refuse_two_zeros(rows: Sequence[_Row], area: shapely.Geometry | None, folder: Path) -> None:
+    """The same ground would lie in the file twice, at heights that no sigma covers."""
+    footprints = np.array([*map(_read_footprint, rows)])
+    if area is not None:
+        footprints = shapely.intersection(footprints, area)
+    for first, second in shapely.STRtree(footprints).query(footprints, "intersects").T:
+        if first < second:
+            raise MissingInformationError(
+                "E-EXPORT-63", "these flights overlap, and each has its own zero of heights, such as its take-off",
+                where=str(folder), found=f"{name_flight(rows[first])} and {name_flight(rows[second])}",
+                hint=f"cut one at a time, as with --flight {quote(rows[first]['flight_id'])}; or give them one "
+                "datum (refine.control_points, refine.reference), and collect them into a new folder",
+            )  # fmt: skip
+    if len(rows) > 1:
+        say("warning: these flights share no ground and no height datum, so each has its own zero of z")

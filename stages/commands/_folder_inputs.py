@@ -30,7 +30,7 @@ from pipeline.readers.files import (
     is_log_folder,
     read_source,
 )
-from pipeline.readers.lidar.tiles import find_exported_flight, read_header
+from pipeline.readers.lidar.tiles import list_exported_flights, read_header
 from pipeline.readers.log_formats import HEAD_BYTES, is_known_format, read_log
 from pipeline.readers.logs import dji_csv, dji_record
 from pipeline.readers.photos.calibration_files import parse_kalibr_cameras
@@ -242,7 +242,7 @@ def _find_key(path: Path) -> str:
 def _find_tile_key(path: Path) -> str:
     # The score names a damaged tile.
     with suppress(EpiTransferError):
-        if find_exported_flight(read_header(path)):
+        if list_exported_flights(read_header(path)):
             return _OWN
     return "lidar"
 

@@ -12,7 +12,6 @@ from pathlib import Path
 import pyarrow as pa
 from pyproj import CRS
 
-from pipeline.engine._acceptance import refuse_unaccepted
 from pipeline.engine._flight_days import is_later_day
 from pipeline.engine.assessment import assess
 from pipeline.engine.digests import digest_json
@@ -26,7 +25,7 @@ from pipeline.engine.facts import require
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
-from pipeline.engine.verdict import verdict_fields
+from pipeline.engine.verdict import Judgement, verdict_fields
 from pipeline.exports.flight_dataset import FlightDataset, find_first_time_ns, has_automatic_id, shorten_digests
 from pipeline.geodesy.crs import crs_height_datum, parse_crs
 from pipeline.geodesy.crs_texts import crs_label
@@ -34,7 +33,7 @@ from pipeline.geodesy.enu import is_engineering
 from pipeline.geodesy.units import horizontal_part, metres_per_unit
 from pipeline.geodesy.vertical_datums import TAKEOFF, UNCONVERTIBLE, UNKNOWN
 from pipeline.points.geoparquet import PointDataset
-from stages.runs._delivery import find_acceptance
+from stages.runs.delivery import judge_delivery
 from stages.runs.results import check_same_results, convert_run_points, digest_results, open_points
 
 # UTM stays below this in the zones beside its own, except near the equator.
@@ -48,6 +47,7 @@ class RunPoints:
 
     folder: RunFolder
     points: PointDataset
+    judgement: Judgement | None
     card: str | None = None  # its name in a season
 
     @property
@@ -87,31 +87,31 @@ class RunPoints:
     def key(self) -> str:
         """Changes with its points, their verdict and their errors."""
         folder = self.folder
-        return digest_json([digest_results(folder), verdict_fields(folder.judgement), assess(folder.facts).to_json()])
+        return digest_json([digest_results(folder), verdict_fields(self.judgement), assess(folder.facts).to_json()])
 
     def is_current_in(self, dataset: FlightDataset) -> bool:
         """Whether a dataset has these very points, with the name of their card."""
         return dataset.has(self.flight_id, self.key) and self.card in (None, dataset.rows[self.flight_id]["name"])
 
 
-def open_run_points(run: Path, *, dense: bool, card: str | None = None) -> RunPoints:
-    """Raises an error if the run has no such points, or fails `[accept]`."""
+def open_run_points(run: Path, *, dense: bool, strict: bool, card: str | None = None) -> RunPoints:
+    """Raises an error if the run has no such points, or if they may not be delivered."""
     points = open_points(run, dense=dense)
-    refuse_unaccepted(find_acceptance(RunFolder(run)), run)
-    return RunPoints(RunFolder(run, shows_unused=dense), points, card)
+    judgement = judge_delivery(RunFolder(run), strict=strict).require()
+    return RunPoints(RunFolder(run, shows_unused=dense), points, judgement, card)
 
 
 def warn_of_flight(flight: RunPoints) -> None:
     """Of its verdict."""
-    if (verdict := flight.folder.judgement) and verdict.needs_warning:
+    if (verdict := flight.judgement) and verdict.needs_warning:
         say(f"warning: {flight.card or flight.flight_id}: {verdict.describe()}")
 
 
-def fit_flight(flight: RunPoints, crs: CRS | str | None, *, may_stretch: bool = False) -> PointDataset:
+def fit_flight(flight: RunPoints, crs: CRS | str | None) -> PointDataset:
     """Its points in the CRS of a dataset, or of --crs; raises a MissingInformationError if they do not fit that."""
     points = _convert(flight, crs)
     if points is not flight.points:
-        _check_scale(flight.flight_id, points, is_wanted=may_stretch)
+        _check_scale(points)
     return points
 
 
@@ -121,7 +121,7 @@ def add_flight(dataset: FlightDataset, flight: RunPoints, points: PointDataset) 
     check_same_results(folder)
     held = dataset.rows.get(flight.flight_id)
     name = flight.card or (held and held["name"])
-    dataset.add(points, flight.key, folder.judgement, assess(folder.facts), flight.photos, name or None)
+    dataset.add(points, flight.key, flight.judgement, assess(folder.facts), flight.photos, name or None)
     return f"{'replaced' if held else 'added'}, {points.rows} points"
 
 
@@ -148,14 +148,12 @@ def _convert(flight: RunPoints, crs: CRS | str | None) -> PointDataset:
         raise MissingInformationError("E-COLLECT-04", error.message, hint=hint) from error
 
 
-def _check_scale(flight_id: str, points: PointDataset, *, is_wanted: bool) -> None:
+def _check_scale(points: PointDataset) -> None:
     """PROJ also converts a flight into the UTM zone of another continent."""
     stretch = abs(metres_per_unit(points.crs) / points.ground_scale() - 1.0)[:2].max()
     if stretch > _MOST_STRETCH:
         text = f"at its place, the CRS stretches lengths by {100.0 * stretch:.0f} %"
-        if not is_wanted:
-            raise MissingInformationError("E-COLLECT-04", text, hint=_OTHER_CRS)
-        say(f"warning: {flight_id}: {text}")
+        raise MissingInformationError("E-COLLECT-04", text, hint="collect it into a new folder, without --crs")
 
 
 def check_dataset(dataset: FlightDataset, product: str, crs: str | None, *, is_plain: bool = False) -> None:

@@ -16,9 +16,8 @@ from pipeline.engine.lengths import label_lengths
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.terminal import VERBOSE
-from pipeline.engine.verdict import is_unusable
 from pipeline.report.accuracy_statement import describe_accuracy_in_lines
-from stages.runs._delivery import find_acceptance
+from stages.runs.delivery import judge_delivery
 from stages.runs.workflow import stored_sections
 
 
@@ -54,8 +53,7 @@ def suggest_next(folder: RunFolder, stages: Collection[str], *, has_exports: boo
 
 
 def _is_fit(folder: RunFolder) -> bool:
-    acceptance = find_acceptance(folder)
-    return acceptance.is_accepted if acceptance else not is_unusable(folder.judgement)
+    return judge_delivery(folder, must_be_fresh=False).refusal is None
 
 
 def _suggest_report(folder: RunFolder) -> str:

@@ -17,7 +17,6 @@ import pyarrow as pa
 from pydantic import ValidationError
 from pyproj import CRS
 
-from pipeline.engine._acceptance import refuse_unaccepted
 from pipeline.engine.assessment import Assessment, assess
 from pipeline.engine.config import Sections, absolute_paths
 from pipeline.engine.errors import EpiTransferError, InputError, UsageError
@@ -27,7 +26,7 @@ from pipeline.engine.progress import ProgressReporter, send_messages
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.storage import refuse_url
 from pipeline.engine.tables import read_table
-from pipeline.engine.verdict import Judgement, Verdict, refuse_unusable, verdict_fields
+from pipeline.engine.verdict import Judgement, Verdict, verdict_fields
 from pipeline.geometry.arrays import Floats, Singles
 from pipeline.report.accuracy_statement import describe_accuracy
 from schemas import POINTS, TABLES
@@ -36,9 +35,9 @@ from stages.commands.child_process import call_in_child
 from stages.commands.compare import write_comparison
 from stages.commands.export import export_product
 from stages.commands.marks import find_marks
-from stages.commands.run import accept_finished_run, judge_finished_run, named_inputs, run_workflow
+from stages.commands.run import named_inputs, run_workflow
 from stages.commands.run_volumes import measure_run
-from stages.runs._delivery import find_acceptance
+from stages.runs.delivery import find_acceptance, judge_map
 from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
 from stages.runs.results import open_points
 from stages.runs.workflow import describe_staleness, stage_states, stored_configuration, stored_sections
@@ -77,14 +76,14 @@ def run(
     jobs: int | None = None,
     scheduler: str | None = None,
     progress: bool = False,
-    strict: bool = False,
+    strict: bool = True,
     reference: Location | None = None,
 ) -> Run:
     """Processes a flight into the run folder `out`, like `epitransfer run`. What is up to date is skipped.
 
     Give a workflow file, or sources, or neither to continue a run. `settings` has keys such as "match.spacing_px".
     `first` and `last` name stages. With `progress`, messages go to stderr instead of the logger "epitransfer".
-    A map that fails `[accept]` raises an `UnusableMapError`; with `strict`, so does an unusable one.
+    A map that is unusable or fails `[accept]` raises an `UnusableMapError`, unless `strict` is false.
     """
     work = partial(
         run_workflow,
@@ -95,13 +94,9 @@ def run(
         lidar=_plain(lidar), dense=dense, first=first, last=last, jobs=_jobs(jobs), scheduler=scheduler,
         strict=strict, reference=_plain(reference),
     )  # fmt: skip
-    records, exports = call_in_child(work, _listener(progress=progress))
-    folder = RunFolder(_path(out))
-    judgement = judge_finished_run(folder, records)
-    refuse_unaccepted(accept_finished_run(folder, records), folder.root)
-    if strict:
-        refuse_unusable(judgement, _path(out))
-    if exports:
+    result = call_in_child(work, _listener(progress=progress))
+    judgement = result.clearance.require()
+    if result.exports:
         _warn_of_verdict(judgement)
     return open_run(out)
 
@@ -122,14 +117,17 @@ def season(
 ) -> pa.Table:
     """Maps all cards of a folder, like `epitransfer season`, and returns the rows of its `flights.csv`.
 
-    If a flight fails, the others are finished first. With `strict`, a `TooManyFailuresError` is raised then.
+    If a flight fails, the others are finished first, and a `TooManyFailuresError` is raised then.
+    Without `strict`, nothing is raised, and unfit maps are delivered too.
     """
     # Slow, and no other function needs them.
     from stages.commands._season.layout import Season, SeasonOptions  # noqa: PLC0415
     from stages.commands._season.steps import map_season  # noqa: PLC0415
 
     overrides = [("Python", _sections(settings or {}))]
-    options = SeasonOptions(flight, _plain(dataset), sites, overrides, scheduler, crs=crs, is_plain=plain)
+    options = SeasonOptions(
+        flight, _plain(dataset), sites, overrides, scheduler, crs=crs, is_plain=plain, strict=strict
+    )
     work = partial(map_season, Season(_path(folder), options), _jobs(jobs))
     result = call_in_child(work, _listener(progress=progress))
     if strict:
@@ -268,7 +266,7 @@ class Run:
         overwrite: bool = False,
         jobs: int | None = None,
         progress: bool = False,
-        strict: bool = False,
+        strict: bool = True,
     ) -> Any:
         """Writes a product and returns its `Path` or URL. The arguments are the options of `epitransfer export`."""
         place = str(to) if "://" in str(to) else _path(to)
@@ -293,9 +291,7 @@ class Run:
             classes=file.classes,
             with_photos=file.with_photos, max_depth=file.max_depth, plain=file.plain,
         )  # fmt: skip
-        listener = _listener(progress=progress)
-        with self._reading("fuse", "points"):
-            done = call_in_child(work, listener)
+        done = call_in_child(work, _listener(progress=progress))
         _warn_of_verdict(done.verdict)
         return done.path
 
@@ -303,18 +299,18 @@ class Run:
         """The volume in each polygon of a file; `base` as in `epitransfer volume`. Doubtful ones give a warning."""
         with self._reading("fuse", "points") as folder:
             found = measure_run(self.folder, _path(area), parse_base(_plain(base)))
-        _warn_of_verdict(folder.judgement)
+        _warn_of_verdict(judge_map(folder))
         for outline in found.skipped:
             warnings.warn(f"no volume for {outline.name}: {outline.problem}", stacklevel=2)
         for one in (one for one in found.areas if one.warning):
             warnings.warn(f"{one.name}: {one.warning}", stacklevel=2)
         return found.areas
 
-    def compare(self, after: Run | Location, out: Location) -> dict[str, Any]:
+    def compare(self, after: Run | Location, out: Location, *, strict: bool = True) -> dict[str, Any]:
         """Writes what changed until a later flight into a new folder; returns the content of its `changes.json`."""
         later = after if isinstance(after, Run) else open_run(after)
-        with self._reading("fuse", "points"), later._reading("fuse", "points"):  # noqa: SLF001 - the same class
-            found, judgement = write_comparison(self.folder, later.folder, _path(out))
+        with _quietly():
+            found, judgement = write_comparison(self.folder, later.folder, _path(out), strict=strict)
         _warn_of_verdict(judgement)
         return found
 
@@ -332,7 +328,7 @@ class Run:
         listener = _listener(progress=progress)
         with self._reading("fuse", "points") as folder:
             found = call_in_child(work, listener)
-        _warn_of_verdict(folder.judgement)
+        _warn_of_verdict(judge_map(folder))
         return found
 
     @contextmanager

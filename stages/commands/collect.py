@@ -13,6 +13,7 @@ import typer
 from pipeline.engine.errors import (
     EpiTransferError,
     MissingInformationError,
+    OutOfDateError,
     UnusableMapError,
     UsageError,
 )
@@ -35,6 +36,7 @@ from stages.commands._run_points import (
 )
 from stages.commands.export_requests import check_destination
 from stages.commands.json_output import format_json
+from stages.commands.options import Strict
 
 
 def command(
@@ -50,13 +52,14 @@ def command(
     plain: Annotated[
         bool, typer.Option("--plain", help="A new dataset gets points/ID.parquet, which GDAL and Dask open too.")
     ] = False,
+    strict: Strict = True,
 ) -> None:
     """Adds or replaces flights. Those that cannot be taken are named after the others are written."""
     folder = OutputFolder(to)
     if "://" not in to:
         check_destination(runs[0], Path(to) / "points")
     show = say if as_json else typer.echo
-    flights, refused = _open_flights(runs, dense=product == "dense")
+    flights, refused = _open_flights(runs, dense=product == "dense", strict=strict)
     with folder.open_scratch() as scratch:
         dataset = FlightDataset(folder, scratch, is_plain=plain)
         check_dataset(dataset, product, crs, is_plain=plain)
@@ -86,9 +89,9 @@ def _store(dataset: FlightDataset, crs: str | None, flight: RunPoints) -> Stored
     if flight.is_current_in(dataset):
         return StoredFlight(flight, dataset, "up to date")
     if dataset.crs and not _has_gained_datum(dataset, flight):
-        points = fit_flight(flight, dataset.crs, may_stretch=crs is not None)
+        points = fit_flight(flight, dataset.crs)
     else:
-        points = fit_flight(flight, crs, may_stretch=True)
+        points = fit_flight(flight, crs)
         dataset.crs = points.crs
     return StoredFlight(flight, dataset, add_flight(dataset, flight, points))
 
@@ -102,16 +105,18 @@ def _has_gained_datum(dataset: FlightDataset, flight: RunPoints) -> bool:
 def _describe_outcome(stored: StoredFlight) -> str:
     if not stored.replaced:
         return stored.outcome
-    return f"{stored.outcome}; it replaces {', '.join(stored.replaced)}, which had fewer of its photos"
+    return f"{stored.outcome}; it replaces {', '.join(stored.replaced)}, an earlier state of that flight"
 
 
-def _open_flights(runs: Sequence[Path], *, dense: bool) -> tuple[list[RunPoints], dict[str, EpiTransferError]]:
+def _open_flights(
+    runs: Sequence[Path], *, dense: bool, strict: bool
+) -> tuple[list[RunPoints], dict[str, EpiTransferError]]:
     """The flights, and the errors of the runs that give none."""
     flights = []
     refused: dict[str, EpiTransferError] = {}
     for run in {run.resolve(): run for run in runs}.values():
         try:
-            flights.append(open_run_points(run, dense=dense))
+            flights.append(open_run_points(run, dense=dense, strict=strict))
         except EpiTransferError as error:
             refused[str(run)] = error
     if not flights and len(refused) == 1:
@@ -122,8 +127,10 @@ def _open_flights(runs: Sequence[Path], *, dense: bool) -> tuple[list[RunPoints]
 
 
 def _explain_refusals(refused: dict[str, EpiTransferError]) -> EpiTransferError:
-    are_unfit = all(isinstance(error, UnusableMapError) for error in refused.values())
-    kind = UnusableMapError if are_unfit else MissingInformationError
+    kinds = {type(error) for error in refused.values()}
+    kind: type[EpiTransferError] = MissingInformationError
+    if kinds <= {UnusableMapError, OutOfDateError}:
+        kind = OutOfDateError if OutOfDateError in kinds else UnusableMapError
     return kind(
         "E-COLLECT-04",
         f"{pluralize(len(refused), 'flight')} cannot be added to the dataset",

@@ -19,6 +19,8 @@ from pipeline.engine.run_folder import RunFolder, write_json
 from pipeline.engine.verdict import Judgement, join_judgements, result_fields, warn_of_verdict
 from pipeline.engine.versions import source_digest
 from stages.commands.json_output import format_json
+from stages.commands.options import Strict
+from stages.runs.delivery import judge_delivery
 from stages.runs.results import check_same_results, digest_results, has_dense_points, open_points
 
 if TYPE_CHECKING:
@@ -36,25 +38,23 @@ def command(
     jobs: Annotated[
         int | None, typer.Option(min=1, help="Number of processes; default: one per core, if the memory allows.")
     ] = None,
+    strict: Strict = True,
 ) -> None:
     """Shows where the surface changed, by how much, and whether the change is larger than its error.
 
     Most of the ground must be unchanged: it shows the shift between both maps.
     """
-    found, judgement = write_comparison(before, after, out, with_site=not no_site, jobs=choose_jobs(jobs))
+    found, judgement = write_comparison(
+        before, after, out, with_site=not no_site, jobs=choose_jobs(jobs), strict=strict
+    )
     remark = warn_of_verdict(judgement)
     typer.echo(format_json(found) if as_json else f"{out}: {found['summary']}{remark}")
 
 
-def judge_comparison(before: Path, after: Path) -> Judgement | None:
-    """The worse of both verdicts, with the reasons of both."""
-    return join_judgements({"first flight": RunFolder(before).judgement, "second flight": RunFolder(after).judgement})
-
-
 def write_comparison(
-    before: Path, after: Path, out: Path, *, with_site: bool = True, jobs: int = 1
+    before: Path, after: Path, out: Path, *, with_site: bool = True, jobs: int = 1, strict: bool = True
 ) -> tuple[dict[str, Any], Judgement | None]:
-    """The same, with the verdict on both maps and on how they agree."""
+    """Writes the folder; returns the content of `changes.json`, and the verdict on both maps and how they agree."""
     # Slow to import, and `--help` does not need them.
     from pipeline.exports.files import Provenance, new_folder  # noqa: PLC0415
     from pipeline.geodesy.site_grid import is_same_site_grid  # noqa: PLC0415
@@ -67,6 +67,8 @@ def write_comparison(
     runs = RunFolder(before), RunFolder(after)
     for run in runs:
         check_unit(run.facts.ingest, "a comparison", run.root)
+    of_first, of_second = (judge_delivery(run, strict=strict).require() for run in runs)
+    of_both = join_judgements({"first flight": of_first, "second flight": of_second})
     provenance = Provenance(runs[1], digest_json([*map(digest_results, runs), source_digest(), with_site]))
     _check_out(out, provenance)
     _check_heights(before, after)
@@ -91,7 +93,7 @@ def write_comparison(
         f"{format_estimate(removed, removed_sigma)} m³; a shift of the second map by {east:.2f} m east, "
         f"{north:.2f} m north and {up:.2f} m up was taken out"
     )
-    judgement = judge_agreement(changes, stated_errors(*(run.facts for run in runs)), judge_comparison(before, after))
+    judgement = judge_agreement(changes, stated_errors(*(run.facts for run in runs)), of_both)
     notes = describe_limits(changes, is_dense=dense)
     found = {
         **result_fields(judgement),

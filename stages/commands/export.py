@@ -23,6 +23,7 @@ from pipeline.exports.formats import CRS_FILE, FormatKind, describe_formats, fin
 from pipeline.exports.uploads import Uploads
 from stages.commands.export_requests import Export, ExportRequest, check_request
 from stages.commands.json_output import format_json
+from stages.commands.options import Strict
 
 if TYPE_CHECKING:
     from pipeline.engine.config import Configuration
@@ -80,9 +81,7 @@ def command(
     ] = None,
     scheduler: Annotated[str | None, typer.Option(metavar="ADDRESS", help="A Dask scheduler to run on.")] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")] = False,
-    strict: Annotated[
-        bool, typer.Option("--strict", help="Write nothing, and end with 8, if the map is unusable or fails [accept].")
-    ] = False,
+    strict: Strict = True,
     plain: Annotated[
         bool, typer.Option("--plain", help="LAS or LAZ without extra bytes, for programs that refuse them.")
     ] = False,
@@ -125,12 +124,11 @@ def export_product(
     overwrite: bool = False,
     jobs: int = 1,
     scheduler: str | None = None,
-    strict: bool = False,
+    strict: bool = True,
     flights: Sequence[str] = (),
 ) -> Export:
     """Writes one file to a path or into object storage, with the options of the command."""
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
-    from stages.runs._delivery import refuse_unfit  # noqa: PLC0415
 
     def write(path: Path) -> Export:
         request = check_request(
@@ -140,12 +138,10 @@ def export_product(
         if is_dataset:
             from stages.commands._export_dataset import export_dataset  # noqa: PLC0415
 
-            return export_dataset(run, request, flights, overwrite=overwrite)
+            return export_dataset(run, request, flights, overwrite=overwrite, strict=strict)
         request.check_unit(RunFolder(run).facts.ingest)
-        if strict:
-            refuse_unfit(RunFolder(run))
         asks_for_unused = request.product is Product.DENSE and "dense" in RunFolder(run).unused_stages
-        with open_exporter(run, jobs, scheduler, shows_unused=asks_for_unused) as exporter:
+        with open_exporter(run, jobs, scheduler, strict=strict, shows_unused=asks_for_unused) as exporter:
             return exporter.write(request, overwrite=overwrite)
 
     is_dataset = _is_dataset(run)
@@ -271,18 +267,16 @@ def check_export_crs(requests: list[ExportRequest], configuration: Configuration
     run_checks(*(partial(check, request) for request in requests))
 
 
-def add_exports(
-    requests: Sequence[ExportRequest], done: dict[Path, Export], plan: RunPlan, *, strict: bool = False
-) -> None:
+def add_exports(requests: Sequence[ExportRequest], done: dict[Path, Export], plan: RunPlan, *, strict: bool) -> None:
     """Adds the files of a workflow to its plan; each goes into `done` when it is finished.
 
-    A map that fails `[accept]`, or has too many failed items, gives no files; with `strict`, nor does an unusable one.
+    A map that is refused, or has too many failed items, gives no files.
     """
     from stages.commands.export_products import Exporter, find_destination  # noqa: PLC0415 - as above
-    from stages.runs._delivery import explain_refusal  # noqa: PLC0415
+    from stages.runs.workflow import find_failures  # noqa: PLC0415
 
     def is_allowed() -> bool:
-        return explain_refusal(plan.folder, plan.configuration, plan.records, strict=strict) is None
+        return not (find_failures(plan.records, plan.configuration) or exporter.judge().refusal)
 
     def finish(request: ExportRequest, export: Export) -> None:
         if uploads:
@@ -294,7 +288,7 @@ def add_exports(
 
     plan.may_export = is_allowed
     uploads = _open_uploads(plan.folder, plan.configuration)
-    exporter = Exporter(plan.folder, plan.executor)
+    exporter = Exporter(plan.folder, plan.executor, strict=strict)
     for request in requests:
         same_crs = [one.to for one in requests if one is not request and one.crs == request.crs]
         exporter.add(plan, request, partial(finish, request), same_crs=same_crs, is_allowed=is_allowed)

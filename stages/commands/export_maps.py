@@ -12,7 +12,6 @@ from pipeline.classes.points import Classifier, leave_unclassified, make_classif
 from pipeline.engine.errors import EmptyResultError, quote
 from pipeline.engine.export_settings import Index, Product
 from pipeline.engine.progress import pluralize, say
-from pipeline.engine.run_folder import RunFolder
 from pipeline.exports.formats import SIGMA_FILE, STYLE_FILE, FormatKind
 from pipeline.exports.styles import write_class_style, write_height_style, write_ramp_style, write_surface_style
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
@@ -31,7 +30,6 @@ from stages.commands.export_job import ExportJob
 from stages.commands.export_needs import MOSAICS
 from stages.runs.results import has_dense_points
 from stages.runs.surfaces import load_transform
-from stages.runs.workflow import describe_staleness
 
 if TYPE_CHECKING:
     from pipeline.meshes.model import MeshModel
@@ -75,8 +73,6 @@ def _export_points(job: ExportJob) -> str:
             classify = make_classifier(job.open_classes(), job.points)
         except EmptyResultError:
             say("note: the points have no classes, because no ground was found")
-        if not points.is_dense:
-            _warn_of_stale_classes(run)
     if not wanted:
         _write_points(job, points, classify)
         return describe_points(points)
@@ -88,13 +84,6 @@ def _export_points(job: ExportJob) -> str:
         )  # fmt: skip
     _write_points(job, selected, classify)
     return f"{selected.rows} of {describe_points(points)}: {names}"
-
-
-def _warn_of_stale_classes(run: RunFolder) -> None:
-    """Sparse points get their classes from the dense ones, if the run has these or should have them."""
-    is_dense = "dense" in run.workflow or has_dense_points(run.root)
-    if is_dense and (stale := describe_staleness(run, "dense", "dense points, which give the classes,")):
-        say(f"warning: {stale}")
 
 
 def _export_ground_points(job: ExportJob) -> str:

@@ -17,7 +17,7 @@ from pipeline.engine.assessment import assess
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import InputError, UsageError, quote
 from pipeline.engine.executors import DaskExecutor, Executor
-from pipeline.engine.export_settings import Product
+from pipeline.engine.export_settings import Product, SurfaceCut, find_surface_cut
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import ProgressReporter, pluralize, say
@@ -42,9 +42,10 @@ from stages.commands.export_needs import MOSAICS, find_stage, list_needed_produc
 from stages.commands.export_report import export_pdf, list_report_sources
 from stages.commands.export_requests import Export, ExportRequest
 from stages.commands.run_volumes import measure_run, warn_of_outlines
+from stages.runs.delivery import Clearance, judge_delivery
 from stages.runs.plan import PlannedProduct, RunPlan, open_executor, predict_product_key
 from stages.runs.registry import with_product_sections
-from stages.runs.results import check_unchanged, digest_results, judge_for_export, open_points, open_result
+from stages.runs.results import add_origin, check_unchanged, digest_results, open_points, open_result
 from stages.runs.surfaces import load_transform
 from stages.runs.workflow import find_configuration
 
@@ -52,24 +53,26 @@ _Products = Mapping[Product, PlannedProduct]
 
 
 @contextmanager
-def open_exporter(run: Path, jobs: int, scheduler: str | None, *, shows_unused: bool = False) -> Iterator[Exporter]:
+def open_exporter(
+    run: Path, jobs: int, scheduler: str | None, *, strict: bool, shows_unused: bool = False
+) -> Iterator[Exporter]:
     """An exporter with its workers; `shows_unused` is that of `RunFolder`."""
     # Without a run folder, the first export says what is missing.
     with open_executor(run.absolute(), jobs, scheduler if run.is_dir() else None) as (executor, tasks):
         place = run.absolute() if scheduler else run
-        yield Exporter(RunFolder(place, shows_unused=True) if shows_unused else place, executor, tasks)
+        yield Exporter(RunFolder(place, shows_unused=True) if shows_unused else place, executor, tasks, strict=strict)
 
 
 def find_destination(folder: RunFolder, request: ExportRequest, *, renews: bool) -> Destination:
     """The place of an export, to check it before the work."""
-    return Destination(request.to, request.format, False, _provenance(folder, request, (), renews=renews))
+    return Destination(request.to, request.format, False, Provenance(folder, _digest_file(folder, request), renews))
 
 
-def _provenance(folder: RunFolder, request: ExportRequest, same_crs: Collection[Path], *, renews: bool) -> Provenance:
+def _digest_file(folder: RunFolder, request: ExportRequest) -> str:
     key = _digest_map(folder, request)
     if request.product in (Product.REPORT, Product.WEBMAP):
-        key = digest_json([key, list_report_sources(folder)])
-    return Provenance(folder, key, renews, same_crs)
+        return digest_json([key, list_report_sources(folder)])
+    return key
 
 
 def _digest_map(folder: RunFolder, request: ExportRequest) -> str:
@@ -83,13 +86,24 @@ def _digest_map(folder: RunFolder, request: ExportRequest) -> str:
         for product, options in list_needed_products(request).items()
     ]
     verdict = verdict_fields(folder.judgement) | assess(folder.facts).to_columns()
+    if limits := configuration.sections.get("accept"):
+        # All else that decides the acceptance.
+        facts = folder.facts
+        surfaces = configuration.value("export.surfaces") if limits.vertical_m else None
+        coverage = facts.surface.flown if limits.coverage is not None else None
+        verdict["accept"] = [limits.model_dump(), surfaces, facts.score.to_json(), coverage and coverage.to_json()]
     return digest_json([asdict(request) | contents, digest_results(folder), products, verdict, source_digest()])
 
 
 class Exporter:
-    """Writes the files of one run. In a workflow, it gets the `RunFolder` of the stages, and so sees their results."""
+    """Writes the files of one run that `judge_delivery` lets pass.
 
-    def __init__(self, run: Path | RunFolder, executor: Executor, scheduler: Scheduler | None = None) -> None:
+    In a workflow, it gets the `RunFolder` of the stages, and so sees their results.
+    """
+
+    def __init__(
+        self, run: Path | RunFolder, executor: Executor, scheduler: Scheduler | None = None, *, strict: bool = True
+    ) -> None:
         self._folder = run if isinstance(run, RunFolder) else RunFolder(run)
         self._run = run.root if isinstance(run, RunFolder) else run
         self._executor = executor
@@ -97,6 +111,26 @@ class Exporter:
         self._open_points = cache(open_points)
         self._read_area = cache(read_area)
         self.measure = cache(measure_run)
+        self._strict = strict
+        self._clearances: dict[SurfaceCut | None, Clearance] = {}
+
+    def judge(self, surface: SurfaceCut | None = None) -> Clearance:
+        """The finished map, with a surface beside those of its workflow."""
+        if surface not in self._clearances:
+            surfaces = [surface] if surface else []
+            self._clearances[surface] = judge_delivery(self._folder, strict=self._strict, surfaces=surfaces)
+        return self._clearances[surface]
+
+    def _clear(self, request: ExportRequest) -> Judgement | None:
+        """What a file states of its map; raises the refusal. The report of a map is never refused."""
+        clearance = self.judge(find_surface_cut(request.product, request.cell_m, request.max_quality))
+        return clearance.judgement if request.product is Product.REPORT else clearance.require()
+
+    def _trace(self, request: ExportRequest, same_crs: Collection[Path] = (), *, renews: bool) -> Provenance:
+        key = _digest_file(self._folder, request)
+        if (judgement := self._clear(request)) and judgement.caution:
+            key = digest_json([key, judgement.caution])
+        return Provenance(self._folder, key, renews, same_crs)
 
     def start_workers(self) -> None:
         """Starts them now, rather than with the first export."""
@@ -109,7 +143,7 @@ class Exporter:
 
         With `renews`, only if it has to.
         """
-        provenance = _provenance(self._folder, request, same_crs, renews=renews)
+        provenance = self._trace(request, same_crs, renews=renews)
         Destination(request.to, request.format, overwrite, provenance).check()
         if not (renews and self._is_up_to_date(request)):
             # Errors of the options come before the long work.
@@ -149,12 +183,12 @@ class Exporter:
         def start() -> Job | None:
             if not is_allowed():
                 return None
-            provenance = _provenance(self._folder, request, same_crs, renews=renews)
+            provenance = self._trace(request, same_crs, renews=renews)
             destination = Destination(request.to, request.format, overwrite, provenance)
             destination.check()
             if renews and destination.is_up_to_date:
                 summary = ": ".join(filter(None, ("up to date", destination.summary)))
-                finish(Export(request.to, request.product, summary, self._folder.judgement))
+                finish(Export(request.to, request.product, summary, self._clear(request)))
                 return None
             self._open_map(request)
             if products or request.format.takes_work or plan.is_locked:
@@ -169,7 +203,7 @@ class Exporter:
         plan.add_export(str(request.to), start, products.values(), writer)
 
     def _is_up_to_date(self, request: ExportRequest) -> bool:
-        return find_destination(self._folder, request, renews=True).is_up_to_date
+        return Destination(request.to, request.format, False, self._trace(request, renews=True)).is_up_to_date
 
     def _open_map(self, request: ExportRequest) -> tuple[PointDataset, shapely.Geometry | None] | None:
         """All points in the CRS of a request, and its area; None for a file that opens what it needs by itself."""
@@ -187,14 +221,14 @@ class Exporter:
 
     def _write(self, request: ExportRequest, provenance: Provenance, products: _Products, *, overwrite: bool) -> Export:
         began = time.perf_counter()
-        verdict = self._verdict
+        verdict = add_origin(self._folder, self._clear(request))
         with self._scratch(request) as scratch:
             work = Work(self._executor, ProgressReporter(run=self._folder.root), scratch)
             if opened := self._open_map(request):
                 summary = self._write_map(ExportJob(request, overwrite, provenance, verdict, *opened, products, work))
             else:
                 others = {Product.CAMERA: self._camera, Product.VOLUMES: self._volumes, Product.DEPTHS: self._depths}
-                summary = others.get(request.product, self._model)(request, provenance, overwrite=overwrite)
+                summary = others.get(request.product, self._model)(request, provenance, verdict, overwrite=overwrite)
         summary = label_lengths(summary, has_unit=self._folder.facts.ingest.has_unit)
         seconds = time.perf_counter() - began
         timing = {"seconds": round(seconds, 3)} | work.clock.to_json(seconds)
@@ -223,23 +257,23 @@ class Exporter:
             with temporary_folder_beside(request.to) as beside, safely_named(beside) as folder:
                 yield folder
 
-    @property
-    def _verdict(self) -> Judgement | None:
-        return judge_for_export(self._folder)
-
-    def _model(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
+    def _model(
+        self, request: ExportRequest, provenance: Provenance, verdict: Judgement | None, *, overwrite: bool
+    ) -> str:
         open_result(self._run, "refine", "poses", ("frames", "refined_cameras", "poses", "observations"))
         mapped = None
-        if self._points_fit_poses() and self._folder.output_path("points").is_dir():
+        if request.area or (self._points_fit_poses() and self._folder.output_path("points").is_dir()):
             mapped = self._open_tracked_points(request)
         images, count = request.format.write(
-            self._run, request.to, mapped, overwrite=overwrite, verdict=self._verdict, provenance=provenance
+            self._run, request.to, mapped, overwrite=overwrite, verdict=verdict, provenance=provenance
         )
         if mapped is None:
             say(f"note: the model gets its points and georeference from fuse: epitransfer run --out {self._run}")
         return f"{images} images, {count} points"
 
-    def _depths(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
+    def _depths(
+        self, request: ExportRequest, provenance: Provenance, verdict: Judgement | None, *, overwrite: bool
+    ) -> str:
         mapped = self._open_tracked_points(request)
         check_unchanged(self._folder, "frames", "refined_cameras", "poses", "observations")
         if not self._points_fit_poses():
@@ -252,7 +286,7 @@ class Exporter:
             request.to,
             mapped,
             overwrite=overwrite,
-            verdict=self._verdict,
+            verdict=verdict,
             provenance=provenance,
             max_depth_m=request.max_depth_m,
         )
@@ -265,18 +299,22 @@ class Exporter:
         transform = load_transform(self._folder, points)
         return ModelPoints(points, transform, request.max_quality, self._area(request, points))
 
-    def _volumes(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
+    def _volumes(
+        self, request: ExportRequest, provenance: Provenance, verdict: Judgement | None, *, overwrite: bool
+    ) -> str:
         found = self.measure(self._run, request.area, request.base, request.crs, request.max_quality)
         warn_of_outlines(found)
         with new_file(
             request.to, None, overwrite=overwrite, export_format=request.format, provenance=provenance
         ) as path:
-            request.format.write(found.areas, found.skipped, path, crs=CRS(found.crs_wkt), verdict=self._verdict)
+            request.format.write(found.areas, found.skipped, path, crs=CRS(found.crs_wkt), verdict=verdict)
         doubts = len(found.skipped) + sum(bool(one.warning) for one in found.areas)
         remark = f"; {pluralize(doubts, 'warning')}" if doubts else ""
         return f"{pluralize(len(found.areas), 'volume')} from {found.points} points{remark}"
 
-    def _camera(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
+    def _camera(
+        self, request: ExportRequest, provenance: Provenance, verdict: Judgement | None, *, overwrite: bool
+    ) -> str:
         refined = open_result(self._run, "refine", "lenses").facts.refine
         names = ("frames", "poses", "cameras", "refined_cameras")
         lenses = find_refined_lenses(self._tables(*names), refined.focal_lengths) if refined.frames_refined else []
@@ -298,7 +336,7 @@ class Exporter:
         with new_file(
             request.to, None, overwrite=overwrite, export_format=request.format, provenance=provenance
         ) as path:
-            request.format.write(lens, path, verdict=self._verdict)
+            request.format.write(lens, path, verdict=verdict)
         focal = f"focal length {lens.camera.fx:.1f} ± {lens.sigmas.focal * lens.camera.fx:.1f} px"
         doubt = "" if lens.is_determined else ", not determined by this flight"
         return f"lens of {lens.camera_id} from {pluralize(lens.photos, 'photo')}; {focal}{doubt}"

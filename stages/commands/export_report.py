@@ -53,7 +53,6 @@ def list_report_sources(folder: RunFolder) -> list[object]:
         configuration_key_parts(STAGES["report"], folder, configuration),
         [(folder.stage_record(name) or {}).get("key") for name in shown],
         [*map(folder.digests.digest, outlines)],
-        folder.workflow.get("accept"),
     ]
 
 
@@ -85,6 +84,7 @@ def load_shown_run(job: ExportJob) -> tuple[RunData, PdfOptions]:
             records["orthophoto"] = job.open_run(Product.ORTHOPHOTO).manifest["stages"]["orthophoto"]
             orthophoto = job.find_folder(Product.ORTHOPHOTO) / ORTHOPHOTO_FILE
     paths = {**run.paths, PRODUCTS["surface"]: job.find_folder(Product.SURFACE)}
+    run = replace(run, acceptance=job.verdict.acceptance if job.verdict else None)
     return replace(run, paths=paths, records=records, surface=job.open_surface(), orthophoto=orthophoto), options
 
 
@@ -134,7 +134,8 @@ def _open_run(folder: RunFolder, points: PointDataset) -> RunData:
     paths = {name: folder.output_path(name) for name in names}
     # A missing table is for its reader to report.
     paths = {name: path for name, path in paths.items() if path.suffix or path.exists()}
-    return RunData(paths, records, temperature_settings(stored_configuration(folder)), accept=folder.accept)
+    configuration = stored_configuration(folder)
+    return RunData(paths, records, temperature_settings(configuration), accept=configuration.sections.get("accept"))
 
 
 def _place(file: Path, points: PointDataset) -> list[Area]:

@@ -2,10 +2,14 @@
 # It fails as long as the map is unusable, or fails [accept]. OPTIONS='--jobs 2' go to `epitransfer run`.
 WORKFLOW = flight.toml
 RUN = run
+# Names go to the shell through the environment. So they may contain spaces, quotes and $.
+override WORKFLOW := $(value WORKFLOW)
+override RUN := $(value RUN)
+export WORKFLOW RUN
 
 STAGES = ingest pair match refine depth fuse dense surface terrain classes orthophoto mesh score sensitivity report
 # Make would compare dates, but only contents and settings count. So the program is always asked, and skips what is done.
-PROCESS = epitransfer run "$(WORKFLOW)" --out "$(RUN)" --strict --brief $(OPTIONS)
+PROCESS = epitransfer run "$$WORKFLOW" --out "$$RUN" --brief $(OPTIONS)
 
 .PHONY: all configure $(STAGES)
 # Each stage uses all cores.
@@ -18,7 +22,9 @@ $(STAGES):
 	$(PROCESS) --to $@
 
 configure:
-	epitransfer configure "$(RUN)" --workflow "$(WORKFLOW)"
+	epitransfer configure "$$RUN" --workflow "$$WORKFLOW"
 
-# Let your own rules depend on this file. Its date changes only with the points, and only a fit map gets past `all`.
-$(RUN)/points.stac.json: all ;
+# Let your own rules depend on $(RUN)/points.stac.json. Its date changes only with the points,
+# and only a fit map gets past `all`.
+%/points.stac.json: all ;
+.PRECIOUS: %/points.stac.json

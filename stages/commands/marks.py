@@ -11,6 +11,7 @@ from pipeline.engine.machine import choose_jobs
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import warn_of_verdict
 from stages.commands.json_output import format_json
+from stages.runs.delivery import judge_map
 
 
 def command(
@@ -35,7 +36,7 @@ def command(
     gcp_list.txt gets the marks that are certain. Open index.html to check them, and to mark the other points.
     """
     found = find_marks(run, points, out, crs=crs, jobs=choose_jobs(jobs))
-    remark = warn_of_verdict(RunFolder(run).judgement)
+    remark = warn_of_verdict(judge_map(RunFolder(run)))
     typer.echo(format_json(found) if as_json else f"{out}: {found['summary']}{remark}")
 
 

@@ -35,8 +35,9 @@ from pipeline.readers.files import ImageNames
 from pipeline.readers.text.positions_crs import CRS_FORMS, parse_crs_line
 from pipeline.report.marks_page import render_marks_page
 from stages.runs.archived_runs import check_photos
+from stages.runs.delivery import judge_map
 from stages.runs.results import open_points
-from stages.runs.workflow import stored_configuration
+from stages.runs.workflow import stored_configuration, warn_if_stale
 
 _GROUND_POINTS = 2_000_000
 
@@ -61,7 +62,7 @@ def mark_run(run: Path, points: str, out: Path, *, crs: str | None = None, jobs:
     with local_executor(jobs) as executor:
         work = _Marking(executor, ProgressReporter())
         marked = mark_survey(survey, site, work)
-        judgement, found = RunFolder(run).judgement, _summarize(marked)
+        judgement, found = judge_map(RunFolder(run)), _summarize(marked)
         page = render_marks_page(marked, images, run.absolute(), judgement)
         with new_folder(out) as folder:
             if marked.browsed:
@@ -95,6 +96,7 @@ def _parse_crs(text: str) -> CRS:
 def _load_map(run: Path) -> tuple[PosedMap, dict[str, str]]:
     """The map, and the shortest unique name of each photo by frame_id."""
     points, folder = open_points(run), RunFolder(run)
+    warn_if_stale(folder, is_dense=False)
     facts = folder.facts
     placement = facts.ingest.placement
     if facts.ingest.world == LOCAL_WORLD and (placement is None or placement.by is PlacedBy.POSITIONS):

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Mapping
-from dataclasses import replace
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine._acceptance import Acceptance, refuse_unaccepted
 from pipeline.engine.assessment import assess
 from pipeline.engine.config import (
     Configuration,
@@ -22,18 +22,20 @@ from pipeline.engine.config import (
     load_workflow,
     parse_overrides,
 )
-from pipeline.engine.errors import UsageError, quote
+from pipeline.engine.errors import EpiTransferError, UnusableMapError, UsageError, quote
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.terminal import BRIEF_PIPES, VERBOSE, is_brief, show
-from pipeline.engine.verdict import Judgement, gap_fields, refuse_unusable, result_fields
+from pipeline.engine.verdict import gap_fields, result_fields
 from pipeline.report.accuracy_statement import describe_accuracy
 from stages.commands._summary import log_reasons, suggest_next, summarize_run
 from stages.commands.export import add_exports, check_export_crs, check_exports
 from stages.commands.export_requests import Export
 from stages.commands.json_output import format_json
-from stages.runs._delivery import find_acceptance
+from stages.commands.options import Strict
+from stages.runs.delivery import Clearance, judge_delivery, judge_map
 from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES, list_judged_stages
 from stages.runs.workflow import (
     check_sections,
@@ -43,8 +45,8 @@ from stages.runs.workflow import (
     select_stages,
     stage_states,
     store_configuration,
-    stored_configuration,
     stored_sections,
+    write_report,
 )
 
 Run = Annotated[Path, typer.Argument(help="Run folder.")]
@@ -74,6 +76,15 @@ CameraFile = Annotated[str | None, typer.Option(help="Camera calibration file (Y
 _SUMMARY_STAGES = ("score", "report")
 
 
+@dataclass(frozen=True, slots=True)
+class RunResult:
+    """What a workflow has done, for the command, Python and the season."""
+
+    records: Mapping[str, Any]  # of its stages
+    exports: Sequence[Export]
+    clearance: Clearance
+
+
 def run(
     workflow: Annotated[
         Path | None, typer.Argument(help="Workflow file (TOML); default: the workflow stored in --out.")
@@ -95,9 +106,7 @@ def run(
     lidar: Annotated[str | None, typer.Option(help="LiDAR tiles to compare the depths with.")] = None,
     as_json: AsJson = False,
     dense: Annotated[bool, typer.Option("--dense", help="Also compute depth maps and dense points.")] = False,
-    strict: Annotated[
-        bool, typer.Option("--strict", help="Export nothing, and end with exit code 8, if the map is unusable.")
-    ] = False,
+    strict: Strict = True,
     reference: Annotated[
         str | None,
         typer.Option(metavar="TILES", help="LiDAR tiles to tie the map to; the blocks that are left out score it."),
@@ -107,13 +116,13 @@ def run(
     """Runs every stage that has a section in the workflow and is not up to date."""
     BRIEF_PIPES.set(brief)
     folder = RunFolder(out)
-    records, exports = run_workflow(
+    result = run_workflow(
         folder, workflow, named_inputs(photos, logs, bags, videos, camera), parse_command_line(set_, device),
         lidar=lidar, dense=dense, first=first, last=last, jobs=choose_jobs(jobs), scheduler=scheduler,
         strict=strict, reference=reference,
     )  # fmt: skip
-    judgement = judge_finished_run(folder, records)
-    acceptance = accept_finished_run(folder, records)
+    records, exports = result.records, result.exports
+    judgement, acceptance = result.clearance.judgement, result.clearance.acceptance
     answer = describe_accuracy(folder.manifest["stages"], acceptance) if judgement else ""
     if as_json:
         typer.echo(
@@ -139,23 +148,9 @@ def run(
         if answer:
             log_reasons(folder)
             show(summarize_run(folder, suggest_next(folder, records, has_exports=bool(exports)), acceptance))
-    refuse_unaccepted(acceptance, folder.root)
-    if strict:
-        refuse_unusable(judgement, folder.root)
-
-
-def judge_finished_run(folder: RunFolder, records: Mapping[str, Any]) -> Judgement | None:
-    """The verdict after the stages with these records; None if they stop before `fuse`, whose points are then older."""
-    order = list(STAGES)
-    judgement = folder.judgement if records.keys() & order[order.index("fuse") :] else None
-    return judgement and replace(judgement, acceptance=accept_finished_run(folder, records))
-
-
-def accept_finished_run(folder: RunFolder, records: Mapping[str, Any]) -> Acceptance | None:
-    """The result of `[accept]` after the stages with these records; None if they stop before all that it tests."""
-    order = list(STAGES)
-    last_judged = list_judged_stages(stored_configuration(folder))[-1]
-    return find_acceptance(folder) if records.keys() & order[order.index(last_judged) :] else None
+    if exports and judgement and judgement.caution:
+        say(f"warning: {judgement.caution}")
+    result.clearance.require()
 
 
 def run_workflow(
@@ -170,13 +165,13 @@ def run_workflow(
     last: str | None,
     jobs: int,
     scheduler: str | None,
-    strict: bool = False,
+    strict: bool = True,
     reference: str | None = None,
     offered_jobs: Callable[[], int] | None = None,
-) -> tuple[dict[str, Any], list[Export]]:
-    """Runs a workflow file, the default workflow for `sources`, or the stored one; returns records and exports.
+) -> RunResult:
+    """Runs a workflow file, the default workflow for `sources`, or the stored one.
 
-    With `strict`, an unusable map is not exported. `offered_jobs` is that of `GrowingExecutor`.
+    The caller shows the result, and then raises its refusal. `offered_jobs` is that of `GrowingExecutor`.
     """
     base = _base_layer(workflow, sources, folder)
     by_hand = list(overrides)
@@ -207,7 +202,26 @@ def run_workflow(
         products=[one.product for one in requests], offered_jobs=offered_jobs,
         add_exports=partial(add_exports, requests, done, strict=strict) if requests else None,
     )  # fmt: skip
-    return records, [done[one.to] for one in requests if one.to in done]
+    clearance = _judge_stages(folder, configuration, records, strict=strict, has_exports=bool(requests))
+    if isinstance(clearance.refusal, UnusableMapError) and last is None and "report" not in records:
+        # Its own error must not hide why the map is refused.
+        with suppress(EpiTransferError):
+            records |= write_report(folder, configuration, jobs)
+    return RunResult(records, [done[one.to] for one in requests if one.to in done], clearance)
+
+
+def _judge_stages(
+    folder: RunFolder, configuration: Configuration, records: Mapping[str, Any], *, strict: bool, has_exports: bool
+) -> Clearance:
+    """Judges as far as the stages with these records have come: the points and the score of a later one are older."""
+    order = list(STAGES)
+    reached = order[: 1 + max(map(order.index, records))]
+    if "fuse" not in reached:
+        return Clearance()
+    if list_judged_stages(configuration)[-1] not in reached:
+        sections = {name: section for name, section in configuration.sections.items() if name != "accept"}
+        configuration = replace(configuration, sections=sections)
+    return judge_delivery(folder, configuration, strict=strict, must_be_fresh=has_exports)
 
 
 def _tie_sections(reference: str, lidar: str | None, layers: list[tuple[str, Sections]]) -> Sections:
@@ -368,7 +382,7 @@ def _run_stage(
             "E-CONFIG-04", f"{name} cannot run without its section",
             hint=f"epitransfer run --out {quote(folder.root)} --set {name}=none",
         )  # fmt: skip
-    before = folder.judgement, assess(folder.facts)
+    before = judge_map(folder), assess(folder.facts)
     records = run_stages(folder, configuration, [name], jobs=choose_jobs(jobs), scheduler=scheduler, is_brief=True)
     feeds_report = name in OPTIONAL_STAGES and "report" in configuration.sections
     if feeds_report and stage_states(folder, configuration)["report"].status == "stale":
@@ -377,9 +391,9 @@ def _run_stage(
         typer.echo(format_json(_stage_result(folder, name, records[name])))
     elif not is_brief():
         show(records[name]["summary"])
-    if folder.judgement and (folder.judgement, assess(folder.facts)) != before:
+    if (judgement := judge_map(folder)) and (judgement, assess(folder.facts)) != before:
         log_reasons(folder)
-        show(summarize_run(folder, acceptance=find_acceptance(folder)), sys.stderr)
+        show(summarize_run(folder, acceptance=judgement.acceptance), sys.stderr)
 
 
 def _stage_result(folder: RunFolder, name: str, record: Mapping[str, Any]) -> dict[str, Any]:

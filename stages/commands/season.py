@@ -17,6 +17,7 @@ from stages.commands._season.layout import Season, SeasonOptions
 from stages.commands._season.steps import SeasonResult, map_season, outlive_terminal
 from stages.commands._season.table import tabulate_flights
 from stages.commands.json_output import format_json
+from stages.commands.options import Strict
 from stages.commands.run import AsJson, Brief, Device, Jobs, Overrides, Scheduler, parse_command_line
 
 
@@ -39,13 +40,13 @@ def command(
     plain: Annotated[
         bool, typer.Option("--plain", help="A new dataset gets points/ID.parquet, which GDAL and Dask open too.")
     ] = False,
+    strict: Strict = True,
     # Makefiles pass on the options of `run`.
     dense: Annotated[bool, typer.Option("--dense", hidden=True)] = False,
     first: Annotated[str | None, typer.Option("--from", hidden=True)] = None,
     last: Annotated[str | None, typer.Option("--to", hidden=True)] = None,
     lidar: Annotated[str | None, typer.Option(hidden=True)] = None,
     reference: Annotated[str | None, typer.Option(hidden=True)] = None,
-    _strict: Annotated[bool, typer.Option("--strict", hidden=True)] = False,
 ) -> None:
     """Writes runs/NAME, deliveries/NAME, flights.csv and the dataset. What is up to date is skipped.
 
@@ -56,7 +57,7 @@ def command(
     options = SeasonOptions(
         flight=flight or None, dataset=dataset or None, has_sites=not no_sites,
         overrides=parse_command_line(set_, device), scheduler=scheduler, dense=dense, first=first, last=last,
-        lidar=lidar, reference=reference, crs=crs, is_plain=plain,
+        lidar=lidar, reference=reference, crs=crs, is_plain=plain, strict=strict,
     )  # fmt: skip
     season = Season(folder.absolute(), options)
     result = map_season(season, choose_jobs(jobs))

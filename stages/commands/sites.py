@@ -14,6 +14,8 @@ from pipeline.engine.machine import choose_jobs
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import warn_of_verdict
 from stages.commands.export_requests import check_request
+from stages.commands.options import Strict
+from stages.runs.delivery import judge_delivery
 from stages.runs.workflow import stored_configuration
 
 
@@ -23,6 +25,7 @@ def command(
     jobs: Annotated[
         int | None, typer.Option(min=1, help="Number of processes; default: one per core, if the memory allows.")
     ] = None,
+    strict: Strict = True,
 ) -> None:
     """Writes the web map of each run, with its PDF, and a page that lists all such maps in the folder.
 
@@ -34,14 +37,16 @@ def command(
     if len(places) < len({run.resolve() for run in runs}):
         raise typer.BadParameter("two runs have the same name; give each its own --to", param_hint="RUN")
     try:
-        run_checks(*(partial(write_site, run, place, choose_jobs(jobs)) for place, run in places.items()))
+        run_checks(
+            *(partial(write_site, run, place, choose_jobs(jobs), strict=strict) for place, run in places.items())
+        )
     finally:
         # Also if one flight failed.
         if page := write_list(to):
             typer.echo(f"{page}: the list of the flights")
 
 
-def write_site(run: Path, place: Path, jobs: int) -> None:
+def write_site(run: Path, place: Path, jobs: int, *, strict: bool) -> None:
     """Writes the web map of one run, with the area of its workflow, unless it is up to date."""
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - as above
 
@@ -51,10 +56,11 @@ def write_site(run: Path, place: Path, jobs: int) -> None:
         (Path(config.folder or run / "exports") / one.to).resolve() == place.resolve() for one in config.files
     ):
         # The workflow writes it, with its own options.
+        judge_delivery(folder, strict=strict).require()
         return
     area = Path(config.area) if config and config.area else None
     request = check_request(run, place, Product.WEBMAP, None, None, None, None, area=area)
     request.check_unit(folder.facts.ingest)
-    with open_exporter(run, jobs, None) as exporter:
+    with open_exporter(run, jobs, None, strict=strict) as exporter:
         done = exporter.write(request, overwrite=False, renews=True)
     typer.echo(f"{done.path}: {done.summary}{warn_of_verdict(done.verdict)}")

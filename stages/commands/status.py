@@ -9,9 +9,10 @@ from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine._acceptance import acceptance_fields, refuse_unaccepted
+from pipeline.engine._acceptance import Acceptance, acceptance_fields
 from pipeline.engine.assessment import assess
 from pipeline.engine.config import Configuration
+from pipeline.engine.errors import OutOfDateError
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.terminal import is_brief, show
@@ -21,13 +22,11 @@ from pipeline.report.accuracy_statement import describe_accuracy
 from stages.commands._summary import suggest_next, summarize_run
 from stages.commands.export import list_due_exports
 from stages.commands.json_output import format_json
-from stages.runs._delivery import explain_refusal, find_acceptance
 from stages.runs.archived_runs import describe_earlier_points
+from stages.runs.delivery import find_acceptance, judge_delivery
 from stages.runs.registry import STAGES
 from stages.runs.rerun_advice import RerunAdvice
-from stages.runs.workflow import note_unused, resolve_workflow, stage_states, stored_configuration
-
-_OUT_OF_DATE = 9
+from stages.runs.workflow import find_failures, note_unused, resolve_workflow, stage_states, stored_configuration
 
 
 def command(
@@ -63,24 +62,25 @@ def command(
     if check:
         _check(folder, configuration, rows, as_json=as_json)
     else:
-        _print_status(folder, configuration, rows, as_json=as_json)
+        _print_status(folder, configuration, rows, find_acceptance(folder, configuration), as_json=as_json)
 
 
 def _check(folder: RunFolder, configuration: Configuration, rows: dict[str, Any], *, as_json: bool) -> None:
-    acceptance = find_acceptance(folder, configuration)
-    has_exports = "export" in configuration.sections and (acceptance is None or acceptance.is_accepted)
-    if has_exports and _are_fresh(rows):
+    clearance = judge_delivery(folder, configuration, must_be_fresh=False)
+    is_refused = clearance.acceptance is not None and not clearance.acceptance.is_accepted
+    if "export" in configuration.sections and not is_refused and _are_fresh(rows):
         due = list_due_exports(folder, configuration)
         rows["export"] = _row("stale" if due else "fresh", ", ".join(due))
-    _print_status(folder, configuration, rows, as_json=as_json)
+    _print_status(folder, configuration, rows, clearance.acceptance, as_json=as_json)
     if not _are_fresh(rows):
-        raise typer.Exit(_OUT_OF_DATE)
+        raise typer.Exit(OutOfDateError.exit_code)
     records = {name: folder.stage_record(name) for name in rows.keys() & STAGES}
-    refusal = explain_refusal(folder, configuration, records, strict="fuse" in records)
+    refusal = find_failures(records, configuration) or ("fuse" in records and clearance.refusal)
     if refusal and not as_json:
         # The Makefiles of 0.4.0 and 0.5.0 call `run`, and so fail, only if a line says that something is due.
-        show(_list_stages({"delivery": _row("failed", refusal)})[0])
-    refuse_unaccepted(acceptance, folder.root)
+        show(_list_stages({"delivery": _row("failed", f"{refusal.message}: {refusal.found}")})[0])
+    if is_refused:
+        clearance.require()
 
 
 def _are_fresh(rows: dict[str, Any]) -> bool:
@@ -91,12 +91,18 @@ def _row(status: str, because: str, summary: str = "") -> dict[str, str]:
     return {"status": status, "because": because, "summary": summary}
 
 
-def _print_status(folder: RunFolder, configuration: Configuration, rows: dict[str, Any], *, as_json: bool) -> None:
+def _print_status(
+    folder: RunFolder,
+    configuration: Configuration,
+    rows: dict[str, Any],
+    acceptance: Acceptance | None,
+    *,
+    as_json: bool,
+) -> None:
     records = folder.manifest.get("stages", {})
     here = installed_versions()
     used = list_used_libraries(folder.manifest)
     others = {name: [version, here[name]] for name, version in used.items() if here.get(name, version) != version}
-    acceptance = find_acceptance(folder, configuration)
     answer, warnings = describe_accuracy(records, acceptance), describe_earlier_points(records)
     advice = RerunAdvice.of(folder)
     missing = _list_missing_sources(configuration)

@@ -12,10 +12,13 @@ import typer
 from pipeline.engine.export_settings import Product, parse_base
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.verdict import result_fields, warn_of_verdict
+from pipeline.engine.verdict import Judgement, result_fields, warn_of_verdict
 from stages.commands.export_requests import check_request
 from stages.commands.json_output import format_json
+from stages.commands.options import Strict
 from stages.commands.run_volumes import RunVolumes, measure_run, warn_of_outlines
+from stages.runs.delivery import judge_map
+from stages.runs.workflow import warn_if_stale
 
 
 def command(
@@ -38,6 +41,7 @@ def command(
     ] = None,
     to: Annotated[Path | None, typer.Option(metavar="FILE", help="Also write them to a .csv or .gpkg file.")] = None,
     overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace the file if it exists.")] = False,
+    strict: Strict = True,
 ) -> None:
     """Measures net, cut and fill in each polygon, in m3, with one sigma.
 
@@ -45,19 +49,21 @@ def command(
     """
     if to is None:
         found = measure_run(run, area, parse_base(base))
+        warn_if_stale(RunFolder(run), is_dense=found.points == "dense")
         warn_of_outlines(found)
+        judgement = judge_map(RunFolder(run))
     else:
         from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow; `--help` does not need it
 
         request = check_request(run, to, Product.VOLUMES, None, None, None, None, area=area, base=base)
-        with open_exporter(run, 1, None) as exporter:
+        with open_exporter(run, 1, None, strict=strict) as exporter:
             say(f"{to}: {exporter.write(request, overwrite=overwrite).summary}")
             found = exporter.measure(run, area, parse_base(base), None, None)
-    _print_volumes(run, found, as_json=as_json)
+            judgement = exporter.judge().judgement
+    _print_volumes(run, found, judgement, as_json=as_json)
 
 
-def _print_volumes(run: Path, found: RunVolumes, *, as_json: bool) -> None:
-    judgement = RunFolder(run).judgement
+def _print_volumes(run: Path, found: RunVolumes, judgement: Judgement | None, *, as_json: bool) -> None:
     remark = warn_of_verdict(judgement)
     if as_json:
         fields = asdict(found, dict_factory=lambda items: {key: one for key, one in items if not key.endswith("_wkt")})

@@ -15,9 +15,9 @@ from ._search_path import check_names_are_free
 
 __all__ = [
     "Camera", "CameraPose", "EmptyResultError", "EpiTransferError", "InputError", "MissingDependencyError",
-    "MissingInformationError", "PairDepthMap", "PairDepths", "ResourceError", "Run", "StaleResultWarning",
-    "TooManyFailuresError", "UnusableMapError", "UsageError", "Verdict", "VerdictWarning", "depth_from_pair",
-    "depth_map_from_pair", "open_run", "run", "season",
+    "MissingInformationError", "OutOfDateError", "PairDepthMap", "PairDepths", "ResourceError", "Run",
+    "StaleResultWarning", "TooManyFailuresError", "UnusableMapError", "UsageError", "Verdict", "VerdictWarning",
+    "depth_from_pair", "depth_map_from_pair", "open_run", "run", "season",
 ]  # fmt: skip
 _HOMES = {
     **dict.fromkeys(
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
         InputError,
         MissingDependencyError,
         MissingInformationError,
+        OutOfDateError,
         ResourceError,
         TooManyFailuresError,
         UnusableMapError,

@@ -13,7 +13,7 @@ from pipeline.readers.lidar.tile_sets import TileSet
 
 def without_own_exports(context: Context, found: TileSet) -> TileSet:
     """Sets them aside, and warns of the maps of other flights; raises an InputError if no tile is left."""
-    if not any(tile.flight for tile in found.tiles):
+    if not any(tile.flights for tile in found.tiles):
         return found
     # Without records, the label has the id that the photos give.
     frames, records = context.input_path("frames"), context.folder.manifest["stages"]
@@ -25,10 +25,10 @@ def without_own_exports(context: Context, found: TileSet) -> TileSet:
             hint="keep exports apart from the tiles of an independent survey",
         )
         for tile in found.tiles
-        if tile.flight and tile.flight[-1] in names
+        if any(flight[-1] in names for flight in tile.flights)
     }  # fmt: skip
     if not (tiles := tuple(tile for tile in found.tiles if tile.path not in errors)):
         raise next(iter(errors.values()))
-    if others := [f"{tile.path.name} ({tile.flight[0]})" for tile in tiles if tile.flight]:
+    if others := [f"{tile.path.name} ({flight[0]})" for tile in tiles for flight in tile.flights]:
         context.warn(f"the reference has the map of another flight, with its own errors: {list_first(others)}")
     return replace(found, tiles=tiles, errors={**found.errors, **errors})

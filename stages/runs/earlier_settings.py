@@ -44,6 +44,7 @@ def mend_stored_limits(stored: Sections) -> Sections:
         return stored
     limits = {key: value for key, value in stored["accept"].items() if key.endswith("_m") or key == "coverage"}
     accept = {**stored["accept"], **{key: float(value) for key, value in limits.items() if isinstance(value, bool)}}
+    accept |= {key: value.replace(",", ".") for key, value in limits.items() if isinstance(value, str)}
     if not any(value for key, value in limits.items() if key != "coverage"):
         accept.pop("measured", None)
     return {**stored, "accept": accept}

@@ -221,13 +221,14 @@ _STAGES = (
     ),
     Stage(
         "report",
-        30,
+        31,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", PRODUCTS["surface"], "scores", "sensitivity"),
         ("report",),
         partial(_call, "report", "run"),
         reads_settings=(*_TEMPERATURE_SETTINGS, *_ACCEPT_SETTINGS),
+        may_read_settings=("export.surfaces",),
         reads_records=(
             "ingest", "pair", "match", "refine", "depth", "fuse", "dense", "surface", "score", "sensitivity",
         ),
@@ -254,10 +255,16 @@ def list_needs(name: str) -> list[str]:
     ]
 
 
+def tests_surface(configuration: Configuration) -> bool:
+    """Whether `[accept]` needs the stage `surface`: for the coverage, or for the heights of a delivered surface."""
+    tests_heights = configuration.value("accept.vertical_m") and configuration.value("export.surfaces")
+    return bool(tests_heights) or configuration.value("accept.coverage") is not None
+
+
 def list_judged_stages(configuration: Configuration) -> list[str]:
     """The stages of a workflow that decide its verdict, and whether `[accept]` passes."""
     others = {*PRODUCTS, "sensitivity", "report"}
-    if configuration.value("accept.coverage") is not None:
+    if tests_surface(configuration):
         others.remove("surface")
     return [name for name in STAGES if name in configuration.sections and name not in others]
 

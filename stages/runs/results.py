@@ -1,4 +1,4 @@
-"""The one place that opens the results of a run, and checks that they are up to date."""
+"""The one place that opens the results of a run, and checks that they belong together."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pyproj import CRS
 from pipeline.engine.assessment import assess
 from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.digests import digest_json
-from pipeline.engine.errors import InputError, MissingInformationError, UsageError, quote
+from pipeline.engine.errors import InputError, MissingInformationError, OutOfDateError, UsageError, quote
 from pipeline.engine.flight_label import MAP_STAGES, FlightLabel, label_flight
 from pipeline.engine.lineage import list_changes, outdated_error, update_command
 from pipeline.engine.manifests import digest_facts
@@ -23,19 +23,19 @@ from pipeline.engine.runner import damaged_table_error
 from pipeline.engine.verdict import Judgement
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import convert_points
-from stages.runs.workflow import stored_configuration, warn_if_stale
+from stages.runs.workflow import note_earlier_version, stored_configuration
 from stages.runs.wrong_results import find_release
 
 
 def open_result(run: Path, stage: str, what: str, tables: Collection[str] = ()) -> RunFolder:
     """The run folder, to read the outputs of a stage with these tables and the facts of earlier stages.
 
-    Raises an error if they do not belong together. Warns that `what`, such as "poses", are out of date if so.
+    Raises an error if they do not belong together. `what`, such as "poses", names them in a note.
     """
     folder = RunFolder(run)
     _check_together(folder, stage)
     check_unchanged(folder, *tables)
-    warn_if_stale(folder, stage, what)
+    note_earlier_version(folder, stage, what)
     return folder
 
 
@@ -71,19 +71,19 @@ def check_same_results(folder: RunFolder) -> None:
 
 def _check_together(folder: RunFolder, stage: str) -> None:
     for name in (name for name in folder.uncommitted_stages if name in MAP_STAGES):
-        raise UsageError(
+        raise OutOfDateError(
             "E-RUN-18", f"{name} has not finished replacing its results", where=str(folder.root),
             hint=update_command(folder, name),
         )  # fmt: skip
     for name in ("fuse", stage) if stage == "dense" else (stage,):
         if changed := list_changes(folder.manifest.get("stages", {}), name):
-            raise outdated_error(folder, name, changed)
+            raise outdated_error(folder, name, changed, kind=OutOfDateError)
 
 
 def open_points(
     run: Path, crs: CRS | str | None = None, *, dense: bool | None = False, alone: bool = False
 ) -> PointDataset:
-    """The points of a run, in its own CRS or another one. Says if they are out of date, and how they are converted.
+    """The points of a run, in its own CRS or another one. Says how they are converted.
 
     With `dense=None`, they are the dense points if the run has them, else the sparse ones. Unless the caller uses
     them `alone`, they must fit the poses and the verdict of the run.
@@ -106,7 +106,7 @@ def open_points(
             say(f"note: using the sparse points of {run}, because its workflow has no [dense]")
     points = load_points(folder, dense=dense)
     points.label = points.label or _label_from_manifest(folder, "dense" if dense else "fuse")
-    warn_if_stale(folder, *(("dense", "dense points") if dense else ("fuse", "points")))
+    note_earlier_version(folder, *(("dense", "dense points") if dense else ("fuse", "points")))
     return points if crs is None or crs == points.crs else convert_run_points(folder, points, crs)
 
 
@@ -119,14 +119,19 @@ def _label_from_manifest(folder: RunFolder, stage: str) -> FlightLabel:
     return label_flight(records, stage, folder.output_path("frames"), version)
 
 
-def judge_for_export(folder: RunFolder) -> Judgement | None:
-    """The verdict with the flight, the version and the errors, which every file states beside it."""
-    if (judgement := folder.judgement) is None:
-        return None
+def read_label(folder: RunFolder) -> FlightLabel:
+    """That of the sparse points, which may be gone."""
     label = None
     with suppress(InputError):
         label = PointDataset(folder.output_path("points")).label
-    label = label or _label_from_manifest(folder, "fuse")
+    return label or _label_from_manifest(folder, "fuse")
+
+
+def add_origin(folder: RunFolder, judgement: Judgement | None) -> Judgement | None:
+    """The judgement with the flight, the version and the errors, which every file states beside it."""
+    if judgement is None:
+        return None
+    label = read_label(folder)
     errors = {key: value for key, value in assess(folder.facts).to_columns().items() if value}
     return replace(judgement, metadata={"flight_id": label.flight_id, "epitransfer_version": label.version, **errors})
 

@@ -13,7 +13,7 @@ import shapely
 from pyproj import CRS
 
 from pipeline.engine.errors import EmptyResultError
-from pipeline.engine.export_settings import ProductOptions
+from pipeline.engine.export_settings import ProductOptions, SurfaceCut
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import send_messages
 from pipeline.engine.run_folder import DENSE_DEPTH, RunFolder
@@ -172,6 +172,16 @@ def open_surface(folder: RunFolder, points: PointDataset, work: Work, max_qualit
     surface = Surface.build(selected, work, store, load_depth_maps(folder, points))
     site = load_site(folder, selected)
     return surface.with_site(site) if site else surface
+
+
+def measure_at_checkpoints(folder: RunFolder, cut: SurfaceCut, work: Work) -> dict[str, float]:
+    """The errors of the heights of a delivered surface, m, by the names of the checkpoints."""
+    points = load_points(folder, dense=can_use_dense_points(folder))
+    cell = cut.cell_m and cut.cell_m / float(metres_per_unit(points.crs)[0])
+    surface = open_surface(folder, points, work, cut.max_quality).with_cell(cell)
+    in_enu_m = folder.facts.checkpoint_places_m
+    places = load_transform(folder, points).crs_from_enu(np.array([*in_enu_m.values()]))
+    return surface.measure_errors(dict(zip(in_enu_m, places, strict=True)))
 
 
 def load_site(folder: RunFolder, points: PointDataset) -> SiteOutline | None:

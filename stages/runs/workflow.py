@@ -30,7 +30,14 @@ from stages.runs._dropped_settings import describe_dropped_settings
 from stages.runs.archived_runs import check_pairs_can_be_matched, check_photos, check_sources, describe_earlier_points
 from stages.runs.earlier_settings import mend_stored_limits, translate_settings
 from stages.runs.plan import RunPlan, fit_stage, lock_run
-from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES, list_needs, with_product_sections
+from stages.runs.registry import (
+    CONFIG_MODELS,
+    OPTIONAL_STAGES,
+    STAGES,
+    list_needs,
+    tests_surface,
+    with_product_sections,
+)
 from stages.runs.settings import IngestConfig
 
 _FORMAT_1_WORKFLOW = "workflow.toml"
@@ -68,9 +75,8 @@ def resolve_settings(layers: Iterable[tuple[str, Sections]]) -> Configuration:
             say(f"note: {note} ({origin})")
         translated.append((origin, sections))
     configuration = resolve_configuration(translated, CONFIG_MODELS)
-    if configuration.value("accept.coverage") is None:
+    if not tests_surface(configuration):
         return configuration
-    # The stage `surface` counts the coverage.
     return resolve_configuration([*translated, ("default", {"surface": {}})], CONFIG_MODELS)
 
 
@@ -171,18 +177,21 @@ def _configured_states(
     return states
 
 
-def warn_if_stale(folder: RunFolder, stage: str, table: str) -> None:
-    """Warns if a result is out of date, or from an earlier version; a folder without a workflow cannot be checked."""
-    if not folder.workflow:
-        return
-    records = folder.manifest["stages"]
+def note_earlier_version(folder: RunFolder, stage: str, table: str) -> None:
+    """Says if a result is from an earlier version, and how its points differ from today's."""
+    records = folder.manifest.get("stages", {})
     if stage in records and records[stage]["version"] < STAGES[stage].version:
         say(f"note: the {table} are from an earlier version of EpiTransfer, and are used as they are")
-    elif stale := describe_staleness(folder, stage, table):
-        say(f"warning: {stale}")
     if stage == "fuse":
         for text in describe_earlier_points(records):
             say(f"warning: {text}")
+
+
+def warn_if_stale(folder: RunFolder, *, is_dense: bool) -> None:
+    """For a command that only reads the points; one that delivers them asks `judge_delivery`."""
+    stage, table = ("dense", "dense points") if is_dense else ("fuse", "points")
+    if folder.workflow and (stale := describe_staleness(folder, stage, table)):
+        say(f"warning: {stale}")
 
 
 def describe_staleness(folder: RunFolder, stage: str, table: str) -> str:
@@ -299,6 +308,16 @@ def run_stages(
     if error := find_failures(records, plan.configuration):
         raise error
     return records
+
+
+def write_report(folder: RunFolder, configuration: Configuration, jobs: int) -> dict[str, Any]:
+    """Runs the stage `report` for a workflow that does not name it, and returns its record. The workflow stays."""
+    sections = {name: dict(section) for name, section in configuration.overrides.items()} | {"report": {}}
+    complete = replace(resolve_configuration([("run folder", sections)], CONFIG_MODELS), source=configuration.source)
+    with lock_run(folder, complete, jobs, None) as plan:
+        plan.add_stage("report")
+        plan.run()
+    return {"report": plan.records["report"]}
 
 
 @contextmanager

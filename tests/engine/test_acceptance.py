@@ -100,3 +100,49 @@ def test_far_checkpoints_that_an_earlier_version_has_not_measured_fail():
 
 def resolve_limits(**limits):
     return resolve_configuration([("a test", {"accept": limits})], {"accept": AcceptConfig}).sections["accept"]
+
+
+@pytest.mark.parametrize("typed", ["1,000 mm", "1,500", "12,000 mm"])
+def test_a_comma_that_may_part_thousands_is_an_error_but_a_stored_one_opens(typed):
+    number = typed.split()[0]
+    with pytest.raises(UsageError, match=f"{number.replace(',', '')} or {number.replace(',', '.')}"):
+        resolve_limits(vertical_m=typed)
+    stored = resolve_limits(**mend_stored_limits({"accept": {"vertical_m": typed}})["accept"])
+    assert stored == resolve_limits(vertical_m=typed.replace(",", "."))
+
+
+@pytest.mark.parametrize(("typed", "limit_m"), [("1000 mm", 1.0), ("0,125 m", 0.125), ("1,25", 1.25)])
+def test_other_commas_are_decimal(typed, limit_m):
+    assert resolve_limits(vertical_m=typed).vertical_m == limit_m
+
+
+def estimate(value):
+    return {"value": value, "sigma": 0.01}
+
+
+IN_PLACE = {"east_m": estimate(0.1), "north_m": estimate(0.1)}
+TILTED = {"tilt_deg": estimate(5.0), "by_tilt_m": estimate(2.0), "high_side_deg": 0.0}
+
+
+@pytest.mark.parametrize(
+    ("registration", "refuted"),
+    [
+        (IN_PLACE | {"up_m": estimate(0.2)}, set()),
+        ({"east_m": estimate(3.0)}, {"horizontal_m"}),
+        ({"up_m": estimate(3.0)}, {"vertical_m"}),
+        (IN_PLACE | TILTED, {"vertical_m", "within_m"}),
+        (TILTED, {"horizontal_m", "vertical_m", "within_m"}),
+    ],
+)
+def test_a_prediction_that_a_small_score_refutes_passes_no_limit(registration, refuted):
+    facts = {"score": {"registration": registration | {"span": 0.3}, "scored_share": 0.3}}
+    keys = {"horizontal_m", "vertical_m", "within_m"}
+    assert {key for key in keys if not check(facts=facts, **{key: 50.0}).is_accepted} == refuted
+
+
+def test_the_worst_surface_decides_at_the_open_checkpoints():
+    facts = RunFacts.of({"ingest": {"height_datum": "ellipsoidal"}, "fuse": {"accuracy": ACCURACY}})
+    surfaces = [{"a": 0.1}, {"a": 0.1, "b": -1.0, "c": 0.1, "d": 1.0, "VVA-1": 9.0}, {}]
+    passed = [check_acceptance(AcceptConfig(vertical_m=limit_m), facts, GOOD, surfaces) for limit_m in (0.71, 0.72)]
+    assert [one.is_accepted for one in passed] == [False, True]
+    assert "at 4 checkpoints" in passed[0].reason

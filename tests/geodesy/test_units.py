@@ -21,7 +21,6 @@ from pipeline.points.geoparquet import PointDataset, coordinates, in_crs_units, 
 from pipeline.points.reprojection import convert_points
 from pipeline.readers.lidar import decoding as lidar_decoding
 from pipeline.readers.lidar.tiles import tile_crs
-from stages.commands import compare
 from tests.support.files.point_files import export_points, synthetic_columns, write_points
 from tests.support.scenes.changed_hills import flown
 from tests.support.scenes.volume_scenes import EXACT, areas, placed_areas, ring, site
@@ -140,13 +139,3 @@ def test_the_decoder_sets_no_memory_limit_on_macos(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr("sys.platform", "darwin")
     monkeypatch.setattr("resource.setrlimit", lambda *_: pytest.fail("macOS refuses this"))
     assert lidar_decoding._run_with_memory_limit(abs, -1) == 1
-
-
-@pytest.mark.costly
-def test_compare_warns_of_both_runs_if_they_are_stale(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    checked = []
-    monkeypatch.setattr("stages.runs.results.warn_if_stale", lambda folder, *_: checked.append(folder.root.name))
-    flown(tmp_path / "a", 1)
-    flown(tmp_path / "b", 2)
-    compare.command(tmp_path / "a", tmp_path / "b", tmp_path / "out")
-    assert checked == ["a", "b"]

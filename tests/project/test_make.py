@@ -85,6 +85,17 @@ def test_the_makefile_of_a_season_passes_its_variables_on(project: Path, name: s
     assert given == ["season", ".", "--brief", "--flight", name, "--dataset", "s3://a/b", "--no-sites", "--jobs", "2"]
 
 
+@pytest.mark.parametrize("name", [*NAMES, "all x", "run 10:30", "a=b"])
+def test_the_makefile_of_a_flight_passes_its_names_on(project: Path, name: str) -> None:
+    words = "-f", str(PROJECT / "stages/commands/flight.mk"), f"PATH={project / '.venv' / 'bin'}:/usr/bin:/bin"
+    for target in ("all", "run/points.stac.json"):
+        done = make(project, *words, f"WORKFLOW={name}", f"RUN={name}", target)
+        assert (done.returncode, done.stderr) == (0, "")
+        assert (project / "given").read_text().split("\0")[:4] == ["run", name, "--out", name]
+        (project / "given").unlink()
+    assert not (project / "pwned").exists()
+
+
 def test_a_public_flight_is_found_by_its_earlier_path(project: Path) -> None:
     shutil.copytree(PROJECT / "workflows", project / "workflows", dirs_exist_ok=True)
     (project / ".venv/.core").touch()

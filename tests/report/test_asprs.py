@@ -13,6 +13,11 @@ from tests.support.scenes.checked_maps import LAYOUTS, checked_facts, draw_error
 CLASS = AcceptConfig(horizontal_m=0.1, vertical_m=0.1)
 
 
+def state_with_acceptance(facts, accept, surface_errors_m, **more):
+    is_accepted = check_acceptance(accept, facts, judge_run(facts)).is_accepted if accept else None
+    return state_accuracy(facts, accept, surface_errors_m, is_accepted=is_accepted, **more)
+
+
 def state(count, accept=CLASS, *, extent=1.0, last_m=None, in_surface=1.0, is_sigma_given=False, **more):
     """Errors of 3 cm east, 4 cm north and 4 cm up, in both directions. The surface has so many times the last."""
     errors_m = np.outer((-1.0) ** np.arange(count), (0.03, 0.04, 0.04))
@@ -20,7 +25,7 @@ def state(count, accept=CLASS, *, extent=1.0, last_m=None, in_surface=1.0, is_si
     places = extent * spread_places(count, np.random.default_rng(0))
     facts = checked_facts(places, errors_m, **{"predicted_m": 0.02} | more)
     surface_m = scale_heights(facts, in_surface) if in_surface else {}
-    return dict(state_accuracy(facts, accept, surface_m, is_sigma_given=is_sigma_given))
+    return dict(state_with_acceptance(facts, accept, surface_m, is_sigma_given=is_sigma_given))
 
 
 def scale_heights(facts, factor):
@@ -90,7 +95,7 @@ def test_a_checkpoint_without_a_height_is_named_and_its_marks_still_count():
     places, errors_m = spread_places(31, np.random.default_rng(0)), np.full((31, 3), 0.01)
     errors_m[30, 2] = 0.2
     facts = checked_facts(places, errors_m)
-    found = dict(state_accuracy(facts, None, {f"CHK-{number}": 0.01 for number in range(30)}))["Vertical (NVA)"]
+    found = dict(state_with_acceptance(facts, None, {f"CHK-{number}": 0.01 for number in range(30)}))["Vertical (NVA)"]
     assert "no height at CHK-30" in found
     assert read_class(found) == 7.5
 
@@ -114,7 +119,7 @@ def test_a_larger_error_never_improves_a_class_and_a_refused_map_has_none(layout
         classes = []
         for some_m in (errors_m, enlarge_errors(errors_m, rng)):
             facts = checked_facts(places, some_m, predicted_m=predicted_m, sigma_m=predicted_m)
-            found = dict(state_accuracy(facts, limits, scale_heights(facts, 1.2)))
+            found = dict(state_with_acceptance(facts, limits, scale_heights(facts, 1.2)))
             classes.append([read_class(found[name]) for name in ("Horizontal", "Vertical (NVA)")])
             if limits and not check_acceptance(limits, facts, judge_run(facts)).is_accepted:
                 refusals += 1

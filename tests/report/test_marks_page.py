@@ -125,6 +125,42 @@ def test_mark_correct_save_and_run_again(page, tmp_path):
     assert np.all(np.abs(checked["error_m"]) < 3.0 * np.array(checked["sigma_m"]))
 
 
+# Lets the first document press the keys of the second.
+REMOTE = """<script>
+onmessage = event => { KEYS[event.data](true); parent.postMessage(event.data, "*"); };
+parent.postMessage("ready", "*");
+</script>"""
+
+
+def test_a_second_tab_erases_no_work(page, tmp_path):
+    scene = write_target_scene(tmp_path / "photos", [("disc", 12)] * 6, seed=5, false_targets=False)
+    marked = mark_survey(scene.survey, scene.site, Work())
+    images = {photo.frame_id: f"{photo.frame_id}.jpg" for photo in scene.site.photos}
+    text = render_marks_page(marked, images, Path("run"))
+    (tmp_path / "index.html").write_text(text, encoding="utf-8")
+    (tmp_path / "other.html").write_text(text + REMOTE, encoding="utf-8")
+    page.load(tmp_path / "index.html")
+    names = {name for name, _ in marks_of(parse_control_points(page.save()))}
+    # A frame is a second document with the same storage, as a tab is.
+    page.tab.value("onmessage = event => window.answer = event.data; true")
+    page.tab.value("document.body.append(Object.assign(document.createElement('iframe'), {src: 'other.html'}))")
+    page.tab.wait_for("window.answer === 'ready'")
+
+    def press_in_other(key):
+        page.tab.value(f"frames[0].postMessage('{key}', '*')")
+        page.tab.wait_for(f"window.answer === '{key}'")
+
+    page.press("X")
+    press_in_other("arrowdown")
+    press_in_other("x")
+    page.tab.wait_for("!state.marks[1].some(counts)")
+    page.press("u")
+    page.load(tmp_path / "index.html")
+    rejected = {point.name for point in scene.survey.points[:2]}
+    assert rejected < names
+    assert {name for name, _ in marks_of(parse_control_points(page.save()))} == names - rejected
+
+
 def test_proposals_lists_and_names(page, tmp_path):
     scene = write_target_scene(tmp_path / "photos", [("disc", 12)] * 6, seed=5, false_targets=False)
     first, *others = scene.survey.points

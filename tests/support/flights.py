@@ -156,7 +156,7 @@ def change_manifest(run: Path, change: Callable[[dict[str, Any]], object]) -> No
 def make_unusable(run: Path) -> None:
     """Records that the adjustment has not converged. Then `fuse`, which reads that fact, has to run again."""
     change_manifest(run, lambda manifest: manifest["stages"]["refine"]["facts"].update(settled=False))
-    epitransfer("run", "--out", run, "--to", "fuse", "--jobs", 1).check_returncode()
+    epitransfer("run", "--out", run, "--to", "fuse", "--no-strict", "--jobs", 1).check_returncode()
 
 
 def processes_of(group: int) -> list[int]:

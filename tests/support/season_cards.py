@@ -19,11 +19,11 @@ ZONES = {78: 32617, 18: 32627}
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="signals, and processes that start as copies")
 
 
-def write_flight(folder, photos, *, month=6, west_deg=78, count=4, first=0):
+def write_flight(folder, photos, *, month=6, day=1, west_deg=78, count=4, first=0):
     """The names of the files are the same for each flight that begins with the same photo."""
     folder.mkdir(parents=True, exist_ok=True)
     for photo in sorted(photos.iterdir())[first : first + count]:
-        content = photo.read_bytes().replace(b"2024:06:01", b"2024:%02d:01" % month)
+        content = photo.read_bytes().replace(b"2024:06:01", b"2024:%02d:%02d" % (month, day))
         content = content.replace(b'Longitude="-78.', b'Longitude="-%d.' % west_deg)
         for order in "<>":
             content = content.replace(

@@ -198,9 +198,10 @@ class SortieFacts(Facts):
     first: str  # the path of that photo
     last: str
 
-    def describe(self) -> str:
-        """In one line."""
-        body = ", ".join(filter(None, [self.model, self.serial and f"serial {self.serial}"]))
+    def describe(self, *, with_serial: bool = False) -> str:
+        """In one line. The serial number is only for the operator."""
+        serial = f"serial {self.serial}" if with_serial and self.serial else ""
+        body = ", ".join(filter(None, [self.model, serial]))
         camera = f"camera {self.camera} ({body})" if body else f"camera {self.camera}"
         return f"sortie {self.sortie}: {pluralize(self.photos, 'photo')} of {camera}, {self.first} to {self.last}"
 

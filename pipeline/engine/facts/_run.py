@@ -68,6 +68,11 @@ class RunFacts(Facts):
         return cls.of(facts)
 
     @property
+    def checkpoint_places_m(self) -> dict[str, list[float]]:
+        """Those of both lists, as surveyed, ENU."""
+        return self.refine.checkpoint_places_m | self.score.checkpoint_places_m
+
+    @property
     def control_conversion(self) -> Conversion | None:
         """How the coordinates that the map rests on came in: those of control points, or else of a positions file."""
         return self.refine.conversion or self.ingest.conversion

@@ -71,8 +71,8 @@ def read_raster_tile(path: Path, height_datum: str | None, *, crs: str | None, l
     # Heights in a known unit are converted to that of the CRS when they are read.
     unit = ("metre", 1.0) if unit_m else None
     whole = IdentityTransform().crs if local else complete_crs(own, path, height_datum, crs, unit)
-    flight = (tags["flight_id"],) if {"flight_id", "epitransfer_version"} <= tags.keys() else ()
-    return LidarTile(path, whole.to_wkt(), count, *corners, is_raster=True, flight=flight)
+    flights = ((tags["flight_id"],),) if {"flight_id", "epitransfer_version"} <= tags.keys() else ()
+    return LidarTile(path, whole.to_wkt(), count, *corners, is_raster=True, flights=flights)
 
 
 def read_raster_crs(path: Path) -> CRS | None:

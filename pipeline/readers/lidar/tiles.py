@@ -248,8 +248,8 @@ class LidarTile:
     is_raster: bool = False
     classes: tuple[int, ...] = ()  # Those that are used; by default all but noise
     overruled: str = ""  # The name of the CRS in the header, if a setting has replaced it
-    # Of an export of EpiTransfer: its `flight_id`, then the digest of its photos if it has one
-    flight: tuple[str, ...] = ()
+    # Of an export of EpiTransfer, for each of its flights: the `flight_id`, then the digest of the photos if known
+    flights: tuple[tuple[str, ...], ...] = ()
 
     def overlaps(self, lower: Floats, upper: Floats) -> bool:
         """Whether the tile overlaps a horizontal box in its CRS, given by lower and upper corner (2+,)."""
@@ -265,17 +265,21 @@ def read_tile(path: Path, height_datum: str | None = None, *, local: bool = Fals
         check_local_crs(_stated_crs(header, path), path)
     found = IdentityTransform().crs if local else tile_crs(header, path, height_datum, crs)
     lower, upper = (tuple(map(float, corner)) for corner in (header.mins, header.maxs))
-    return LidarTile(path, found.to_wkt(), int(header.point_count), lower, upper, flight=find_exported_flight(header))
+    return LidarTile(path, found.to_wkt(), int(header.point_count), lower, upper, flights=list_exported_flights(header))
 
 
-def find_exported_flight(header: laspy.LasHeader) -> tuple[str, ...]:
-    """As `LidarTile.flight`."""
+def list_exported_flights(header: laspy.LasHeader) -> tuple[tuple[str, ...], ...]:
+    """As `LidarTile.flights`."""
+    flights = []
     for record in (*header.vlrs, *(header.evlrs or ())):
-        if record.user_id == "EpiTransferRun":
-            with suppress(ValueError, KeyError, TypeError):
+        with suppress(ValueError, KeyError, TypeError):
+            if record.user_id == "EpiTransferRun":
                 label = json.loads(record.record_data)
-                return str(label["flight_id"]), *(str(one["sha256"]) for one in label["inputs"][:1])
-    return ()
+                flights.append((str(label["flight_id"]), *(str(one["sha256"]) for one in label["inputs"][:1])))
+            elif record.user_id == "EpiTransferCut":
+                flight = json.loads(record.record_data)
+                flights.append((str(flight["flight_id"]), *filter(None, [flight["photos"]])))
+    return tuple(dict.fromkeys(flights))
 
 
 def read_header(path: Path) -> laspy.LasHeader:

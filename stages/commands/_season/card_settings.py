@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from pipeline.engine.config import WHOLE_SECTION, Sections, absolute_paths, load_workflow
+from pipeline.engine.errors import EpiTransferError
 from pipeline.engine.progress import list_first
 from pipeline.engine.run_folder import RunFolder
 from pipeline.readers.files import find_images
 from stages.commands._folder_inputs import SECTION_OF_INPUT, SOURCE_KEYS
 from stages.commands._season.cards import Card, list_card_folders
+from stages.commands._season.contested_rows import RowContest
 from stages.commands._season.earlier_photos import leave_out_earlier_photos
 from stages.commands._season.layout import Season
-from stages.commands._season.shared_inputs import FlownPhotos, describe_shared_names, select_control_rows, select_tiles
+from stages.commands._season.shared_inputs import FlownPhotos, SharedList, select_tiles
 from stages.runs.registry import CONFIG_MODELS
 
 _CONTROL_KEYS = ("refine.control_points", "score.control_points")
@@ -27,8 +30,8 @@ _KEY_OF_ERROR = {
     "E-CONTROL-15": "score.control_points",
 }
 _WITHOUT = {
-    "refine.control_points": "it has no control points, because refine.control_points has none of its photos",
-    "score.control_points": "its score uses no control points, because score.control_points has too few of its photos",
+    "refine.control_points": "it has no control points, because no row of refine.control_points is its own",
+    "score.control_points": "its score has no control points, because too few rows of score.control_points are its own",
     "refine.reference": "it is not tied, because no tile of refine.reference lies under it",
     "score.lidar": "it is not measured, because no tile of score.lidar lies under it",
 }
@@ -44,10 +47,10 @@ class CardSettings:
         self._added = load_workflow(card.additions, CONFIG_MODELS, folder) if card.additions else {}
         self._own: dict[str, Any] = {}  # by key: its part of a shared input, or None if it has no part
         self._warnings: dict[str, list[str]] = {}  # by key
-        photos = self._select_photos() if "photos" in inputs else None
+        self._photos = self._select_photos() if "photos" in inputs else None
         names = {*list_card_folders(season), *(run.name for run in season.runs.iterdir()), season.cards.name}
-        self._flown = FlownPhotos(card.name, names - {card.name}, photos)
-        self._select_control_rows()
+        self._flown = FlownPhotos(card.name, names - {card.name}, self._photos)
+        self._contests: dict[str, RowContest] = {}  # by key
 
     @property
     def has_shared_inputs(self) -> bool:
@@ -57,10 +60,9 @@ class CardSettings:
     def place(self, run: RunFolder) -> None:
         """Keeps of the shared inputs only what lies at the place that ingest has found."""
         self._flown = self._flown.read_frames(run)
-        self._select_control_rows()
-        others = [self._season.cards / name for name in list_card_folders(self._season) if name != self._card.name]
-        for key in filter(self._own.get, _CONTROL_KEYS):
-            self._warnings[key] = describe_shared_names(self._own[key], self._card.name, others)
+        self.select_control_rows()
+        for contest in self._contests.values():
+            contest.leave_note(run.root)
         for key in _TILE_KEYS:
             if given := self._find_shared(key):
                 datum, crs = (self._find_value(f"{key}_{what}") for what in ("height_datum", "crs"))
@@ -96,17 +98,26 @@ class CardSettings:
     def _select_photos(self) -> list[str]:
         named = absolute_paths({"ingest": {"photos": self._inputs["photos"]}}, CONFIG_MODELS, self._folder)
         files = find_images(named["ingest"]["photos"])
-        flight_id = self._find_value("ingest.flight_id")
-        photos, self._warnings["photos"] = leave_out_earlier_photos(self._season, self._card.name, files, flight_id)
+        photos, self._warnings["photos"] = leave_out_earlier_photos(self._season, self._card.name, files)
         if len(photos) < len(files):
             self._own["ingest.photos"] = photos
         return photos
 
-    def _select_control_rows(self) -> None:
+    def select_control_rows(self) -> None:
+        """Keeps of the shared lists the rows that fit its photos, and those of no other flight."""
         for key in _CONTROL_KEYS:
             if given := self._find_shared(key):
-                folder = self._season.locate_inputs(self._card.name) / key
-                self._own[key] = select_control_rows(given, self._flown, folder)
+                self._own[key] = given
+                # The run reports a list that cannot be read.
+                with suppress(EpiTransferError):
+                    self._own[key] = self._select_rows(key, SharedList.read(given))
+
+    def _select_rows(self, key: str, shared: SharedList) -> str | None:
+        rows = shared.list_fitting_rows(self._flown)
+        self._contests[key] = RowContest(self._season, self._card.name, key, rows, self._photos or ())
+        contested, self._warnings[key] = self._contests[key].find_contested(shared.lies_near)
+        lines = {row.line for row in rows} - contested
+        return shared.keep_lines(lines, self._season.locate_inputs(self._card.name) / key)
 
     def _find_value(self, key: str, *, of_card: bool = True) -> Any:
         """As the last layer gives it, without the files that were found on the card."""

@@ -14,6 +14,7 @@ from typing import Any
 from pipeline.engine._flight_days import is_later_day
 from pipeline.engine.errors import EpiTransferError, MissingInformationError
 from pipeline.engine.progress import say
+from pipeline.engine.run_folder import RunFolder
 from pipeline.exports.flight_dataset import FlightDataset
 from pipeline.geodesy.crs import crs_height_datum
 from pipeline.geodesy.enu import is_engineering
@@ -24,6 +25,7 @@ from stages.commands._run_points import RunPoints, list_dataset_doubts, open_run
 from stages.commands._season.datasets import SeasonDatasets, open_datasets, read_datasets
 from stages.commands._season.layout import Season
 from stages.commands.app import environment_error
+from stages.runs.results import read_label
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +62,7 @@ def _update_datasets(season: Season, mapped: Sequence[str], waiting: set[str]) -
     flights = []
     for name in mapped:
         try:
-            flights.append(open_run_points(season.runs / name, dense=False, card=name))
+            flights.append(open_run_points(season.runs / name, dense=False, strict=season.options.strict, card=name))
         except EpiTransferError as error:
             refused[name] = error
     with open_datasets(season) as datasets:
@@ -68,7 +70,7 @@ def _update_datasets(season: Season, mapped: Sequence[str], waiting: set[str]) -
         flights, twins = _set_twins_aside(_put_usual_first(flights))
         for flight in flights:
             warn_of_flight(flight)
-        stored, unfit = _store(flights, datasets)
+        stored, unfit = _store(flights, datasets, _list_set_aside(season))
     refused |= {str(flight.card): error for flight, error in (twins | unfit).items()}
     for one in stored:
         for earlier in one.replaced:
@@ -79,13 +81,24 @@ def _update_datasets(season: Season, mapped: Sequence[str], waiting: set[str]) -
     return Collection(filled, copies, refused)
 
 
+def _list_set_aside(season: Season) -> set[str]:
+    """The ids of the flights that have a run, but no card."""
+    ids = set()
+    for run in season.runs.iterdir():
+        # The user may keep other folders there.
+        with suppress(EpiTransferError, OSError):
+            if not (season.cards / run.name).is_dir() and not (season.cards / f"{run.name}.toml").is_file():
+                ids.add(read_label(RunFolder(run)).flight_id)
+    return ids
+
+
 def _store(
-    flights: Sequence[RunPoints], datasets: SeasonDatasets
+    flights: Sequence[RunPoints], datasets: SeasonDatasets, set_aside: set[str]
 ) -> tuple[list[StoredFlight], dict[RunPoints, EpiTransferError]]:
-    stored, refused = store_flights(flights, datasets.store, datasets.all)
+    stored, refused = store_flights(flights, datasets.store, datasets.all, set_aside)
     if not datasets.first.rows:
         # All its flights have left it, as they do when they gain a height datum. Programs read this one.
-        store_flights([one.flight for one in stored], datasets.store_anew, datasets.all)
+        store_flights([one.flight for one in stored], datasets.store_anew, datasets.all, set_aside)
     return stored, refused
 
 

@@ -6,32 +6,30 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any
 
 from filelock import FileLock
 
-from pipeline.engine._acceptance import refuse_unaccepted
 from pipeline.engine._workflow_hints import WORKFLOW_FILE
 from pipeline.engine.config import Sections
 from pipeline.engine.errors import EmptyResultError, EpiTransferError, MissingInformationError
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.verdict import refuse_unusable
 from pipeline.report.web_list import SITE
 from stages.commands._folder_inputs import find_card_inputs
 from stages.commands._season.card_settings import CardSettings
 from stages.commands._season.cards import Card, Outcome
+from stages.commands._season.earlier_flight import holds_other_flight, set_flight_aside
 from stages.commands._season.layout import Season
 from stages.commands._summary import log_reasons, summarize_run
-from stages.commands.export_requests import Export
-from stages.commands.run import accept_finished_run, judge_finished_run, run_workflow
+from stages.commands.run import RunResult, run_workflow
 from stages.commands.sites import write_site
+from stages.runs.workflow import resolve_workflow
 
 _Layers = Sequence[tuple[str, Sections]]
 
 
 def map_card(season: Season, card: Card, offered_jobs: Callable[[], int]) -> Outcome:
-    """Raises the errors of `run --strict`. If another call has this flight, it waits for that one."""
+    """Raises the errors of `run`. If another call has this flight, it waits for that one."""
     with FileLock(season.state / f"{card.name}.lock", fallback_to_soft=False):
         say(f"== {card.name}, {datetime.now(UTC):%Y-%m-%d %H:%M:%S} UTC")
         WORKFLOW_FILE.set(card.workflow)
@@ -40,7 +38,8 @@ def map_card(season: Season, card: Card, offered_jobs: Callable[[], int]) -> Out
         if not (outcome.has_map and season.options.has_sites):
             return outcome
         try:
-            write_site(season.runs / card.name, season.deliveries / card.name / SITE, offered_jobs())
+            site = season.deliveries / card.name / SITE
+            write_site(season.runs / card.name, site, offered_jobs(), strict=season.options.strict)
         except (MissingInformationError, EmptyResultError) as error:
             say(f"note: no web map: {error.message}")
             return replace(outcome, lacks_site=True)
@@ -61,8 +60,11 @@ def _read_card(card: Card) -> Outcome:
 def _map_with_settings(season: Season, card: Card, found: Outcome, offered_jobs: Callable[[], int]) -> Outcome:
     run = partial(_run_workflow, season, card, offered_jobs)
     if card.folder is None:
-        return replace(found, has_map=_judge(season, card, *run(season.options.overrides)))
+        _keep_other_flight(season, card, season.options.overrides)
+        return replace(found, has_map=_show_result(season, card, run(season.options.overrides)))
     settings = CardSettings(season, card, card.folder, found.inputs)
+    _keep_other_flight(season, card, settings.list_layers())
+    settings.select_control_rows()
     folder = RunFolder(season.runs / card.name)
     if settings.has_shared_inputs:
         if not (card.is_unchanged and folder.output_path("frames").exists()):
@@ -73,7 +75,7 @@ def _map_with_settings(season: Season, card: Card, found: Outcome, offered_jobs:
         for text in warnings:
             say(f"warning: {text}")
         try:
-            return replace(found, has_map=_judge(season, card, *run(settings.list_layers())), warnings=warnings)
+            return replace(found, has_map=_show_result(season, card, run(settings.list_layers())), warnings=warnings)
         except EpiTransferError as error:
             # Tiles may lie beside a map and not under it. Only the stages can tell.
             if not settings.give_up_input(error.code):
@@ -81,30 +83,37 @@ def _map_with_settings(season: Season, card: Card, found: Outcome, offered_jobs:
             say(f"note: {error.message}")
 
 
+def _keep_other_flight(season: Season, card: Card, layers: _Layers) -> None:
+    if card.is_unchanged:
+        return
+    sources = resolve_workflow(card.workflow, layers).sections.get("ingest")
+    # The run reports sources that are missing.
+    if sources and not sources.find_missing_sources() and holds_other_flight(season, card.name, sources):
+        set_flight_aside(season, card.name)
+
+
 def _run_workflow(
     season: Season, card: Card, offered_jobs: Callable[[], int], layers: _Layers, *, only_ingest: bool = False
-) -> tuple[dict[str, Any], list[Export]]:
+) -> RunResult:
     options = season.options
     first, last = (None, "ingest") if only_ingest else (options.first, options.last)
     deliveries: Sections = {"export": {"folder": str(season.deliveries / card.name)}}
     return run_workflow(
         RunFolder(season.runs / card.name), card.workflow, {}, [("command line", deliveries), *layers],
         lidar=options.lidar, dense=options.dense, first=first, last=last, jobs=offered_jobs(),
-        scheduler=options.scheduler, strict=True, reference=options.reference, offered_jobs=offered_jobs,
+        scheduler=options.scheduler, strict=options.strict, reference=options.reference, offered_jobs=offered_jobs,
     )  # fmt: skip
 
 
-def _judge(season: Season, card: Card, records: dict[str, Any], exports: Sequence[Export]) -> bool:
-    """Whether the workflow has led to a map; raises the errors of `run --strict`."""
+def _show_result(season: Season, card: Card, result: RunResult) -> bool:
+    """Whether the workflow has led to a map that may be delivered; raises its refusal."""
     folder = RunFolder(season.runs / card.name)
-    for export in exports:
+    clearance = result.clearance
+    for export in result.exports:
         say(f"{export.path}: {export.summary}")
-    judgement = judge_finished_run(folder, records)
-    acceptance = accept_finished_run(folder, records)
-    if judgement:
+    if clearance.judgement:
         log_reasons(folder)
-        say(summarize_run(folder, acceptance=acceptance))
-    refuse_unaccepted(acceptance, folder.root)
-    refuse_unusable(judgement, folder.root)
+        say(summarize_run(folder, acceptance=clearance.acceptance))
     # A map whose limits were not tested is not delivered.
-    return judgement is not None and (acceptance is not None or folder.accept is None)
+    is_tested = clearance.acceptance is not None or "accept" not in folder.workflow
+    return clearance.require() is not None and is_tested

@@ -31,6 +31,7 @@ class SeasonOptions:
     reference: str | None = None
     crs: str | None = None  # of a new dataset
     is_plain: bool = False  # likewise
+    strict: bool = True  # whether unfit maps are refused
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,10 +20,8 @@ from pipeline.geodesy.enu import is_engineering
 from pipeline.geodesy.units import horizontal_part, metres_per_unit
 from pipeline.geometry.arrays import Floats
 from pipeline.readers.files import (
-    IMAGE_SUFFIXES,
     ImageNames,
     as_list,
-    find_files,
     find_reference_files,
     find_tiles,
     is_url,
@@ -32,14 +29,17 @@ from pipeline.readers.files import (
 )
 from pipeline.readers.lidar.tile_sets import read_stated_tile
 from pipeline.readers.lidar.tiles import LidarTile
-from pipeline.readers.text.control_points import GcpList, load_control_points, parse_control_points
+from pipeline.readers.text.control_points import GcpImagePoint, GcpList, parse_control_points
 from pipeline.readers.text.known_lengths import surveyed_list
+from stages.commands._season.card_photos import CardPhoto
+from stages.commands._season.contested_rows import list_folders
 from stages.commands._season.layout import write_whole
 
 # What lies farther from all cameras is of another site. The stages choose among the rest.
 _REACH_M = 1000.0
 _MOST_PLACES = 200
 _METRES_PER_DEGREE = 111_000.0
+_EARTH = Geod(ellps="WGS84")
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,64 +97,59 @@ def _is_near(tile: LidarTile, places_deg: Floats) -> bool:
     return any(tile.overlaps(place - reach, place + reach) for place in (*xy, *xy[:, ::-1]))
 
 
-def select_control_rows(given: str, flown: FlownPhotos, folder: Path) -> str | None:
-    """The list itself if all its rows are of a flight; else a copy in a folder with only these, or None without any."""
-    # The run reports a list that cannot be read.
-    with suppress(EpiTransferError):
-        data = read_source(given)
-        listed = parse_control_points(data, given)
-        foreign = _find_foreign_lines(listed, flown, has_coordinates=bool(surveyed_list(given)))
-        if len(foreign) == len(listed.image_points):
-            return None
-        if foreign:
-            # The others keep their numbers, which messages name.
-            lines = ["" if number in foreign else line for number, line in enumerate(decode_text(data).split("\n"), 1)]
-            copy = folder / Path(given.partition("?")[0]).name
-            content = "\n".join(lines).encode()
-            if not (copy.is_file() and copy.read_bytes() == content):
-                folder.mkdir(parents=True, exist_ok=True)
-                write_whole(copy, content)
-            return str(copy)
-    return given
+@dataclass(frozen=True, slots=True)
+class SharedList:
+    """The control points of a whole season."""
 
+    location: str
+    data: bytes
+    listed: GcpList
+    places_deg: Floats | None  # (n, 2) longitude and latitude of its points; None if it has none on the earth
 
-def _find_foreign_lines(listed: GcpList, flown: FlownPhotos, *, has_coordinates: bool) -> set[int]:
-    """File names repeat from card to card. So a row must not name another card, and its point must be at this site."""
-    names = ImageNames({image: image for image in flown.images or ()})
-    far = _find_far_points(listed, flown.places_deg) if has_coordinates and flown.places_deg is not None else set()
-    foreign = set()
-    for row in listed.image_points:
-        folders = _list_folders(row.image)
-        is_of_other_card = flown.card not in folders and any(name in flown.other_cards for name in folders)
-        is_unknown = flown.images is not None and not names.find_frames(row.image)
-        if is_of_other_card or is_unknown or row.point_index in far:
-            foreign.add(row.line)
-    return foreign
+    @classmethod
+    def read(cls, location: str) -> SharedList:
+        """Raises the errors of its reader."""
+        data = read_source(location)
+        listed = parse_control_points(data, location)
+        if not surveyed_list(location) or is_engineering(listed.crs) or listed.crs.is_geocentric:
+            return cls(location, data, listed, None)
+        to_degrees = make_transformer(horizontal_part(listed.crs), "EPSG:4326")
+        places_deg = np.array([to_degrees.transform(*point.xyz[:2]) for point in listed.points])
+        return cls(location, data, listed, places_deg)
 
+    def list_fitting_rows(self, flown: FlownPhotos) -> list[GcpImagePoint]:
+        """Those that name a photo of a flight and no other card, and whose point is at its site."""
+        names = ImageNames({image: image for image in flown.images or ()})
+        rows = []
+        for row in self.listed.image_points:
+            folders = list_folders(row.image)
+            is_of_other_card = flown.card not in folders and any(name in flown.other_cards for name in folders)
+            is_unknown = flown.images is not None and not names.find_frames(row.image)
+            if not (is_of_other_card or is_unknown) and self._reaches(row, flown.places_deg):
+                rows.append(row)
+        return rows
 
-def _list_folders(image: str) -> list[str]:
-    return image.replace("\\", "/").split("/")[:-1]
+    def lies_near(self, row: GcpImagePoint, photo: CardPhoto) -> bool:
+        """Whether the point of a row may be at the site of a photo."""
+        return self._reaches(row, np.array([photo.place_deg]) if photo.place_deg else None)
 
+    def _reaches(self, row: GcpImagePoint, places_deg: Floats | None) -> bool:
+        if self.places_deg is None or places_deg is None:
+            return True
+        point_deg = np.broadcast_to(self.places_deg[row.point_index], places_deg.shape)
+        distances_m = _EARTH.inv(*point_deg.T, *places_deg.T)[2]
+        return bool(np.min(distances_m) < _REACH_M)
 
-def describe_shared_names(own: str, card: str, folders: Sequence[Path]) -> list[str]:
-    """A warning if a row of a flight's list also fits a photo in the folder of another card."""
-    with suppress(EpiTransferError):
-        rows = [row.image for row in load_control_points(own).image_points if card not in _list_folders(row.image)]
-        for folder in folders if rows else ():
-            names = ImageNames({file: file for file in find_files(str(folder), IMAGE_SUFFIXES)})
-            if shared := next((image for image in rows if names.find_frames(image)), None):
-                found = f"it takes the control rows of {shared}, but the card {folder.name} has such a photo too"
-                return [f"{found}. Write the name of its card in front of each photo, as in {card}/{shared}"]
-    return []
-
-
-def _find_far_points(listed: GcpList, places_deg: Floats) -> set[int]:
-    if is_engineering(listed.crs) or listed.crs.is_geocentric:
-        return set()
-    to_degrees, earth = make_transformer(horizontal_part(listed.crs), "EPSG:4326"), Geod(ellps="WGS84")
-    far = set()
-    for number, point in enumerate(listed.points):
-        point_deg = np.broadcast_to(to_degrees.transform(*point.xyz[:2]), places_deg.shape)
-        if not np.min(earth.inv(*point_deg.T, *places_deg.T)[2]) < _REACH_M:
-            far.add(number)
-    return far
+    def keep_lines(self, kept: set[int], folder: Path) -> str | None:
+        """The list itself if all its rows are kept; else a copy in a folder with only these, or None without any."""
+        dropped = {row.line for row in self.listed.image_points} - kept
+        if not (kept and dropped):
+            return self.location if kept else None
+        # The others keep their numbers, which messages name.
+        numbered = enumerate(decode_text(self.data).split("\n"), 1)
+        content = "\n".join("" if number in dropped else line for number, line in numbered).encode()
+        copy = folder / Path(self.location.partition("?")[0]).name
+        if not (copy.is_file() and copy.read_bytes() == content):
+            folder.mkdir(parents=True, exist_ok=True)
+            write_whole(copy, content)
+        return str(copy)

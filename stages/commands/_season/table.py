@@ -26,9 +26,11 @@ from stages.commands._season.cards import Outcome
 from stages.commands._season.collection import Collection
 from stages.commands._season.layout import Season, write_whole
 from stages.commands._season.schedule import describe_problem
-from stages.runs.results import judge_for_export
+from stages.runs.delivery import judge_map
+from stages.runs.results import add_origin
 
 GONE = "card is gone"
+_EARLIER = "card has a later flight"
 _FAILED = "failed with exit code"
 _FORMULA_SIGNS = ("=", "+", "-", "@")
 
@@ -95,7 +97,7 @@ def _describe_run(season: Season, name: str, deliverables: str) -> SeasonFlight:
     with suppress(EpiTransferError, OSError):
         if (report := folder.output_path("report") / "index.html").is_file():
             flight = replace(flight, report=report.relative_to(season.root).as_posix())
-        if judgement := judge_for_export(folder):
+        if judgement := add_origin(folder, judge_map(folder)):
             errors: dict[str, Any] = assess(folder.facts).to_columns()
             return replace(
                 flight,
@@ -117,17 +119,19 @@ def _list_gone(season: Season, present: Sequence[SeasonFlight], collection: Coll
     cards = {flight.flight for flight in present}
     failed = {flight.flight for flight in present if flight.problem or flight.deliverables == "not checked"}
     ids = {flight.flight_id for flight in present}
-    gone = [one for one in collection.list_rows() if one[1]["flight_id"] not in ids and one[1]["name"] not in failed]
     others = [run.name for run in season.runs.iterdir() if run.name not in cards and not run.name.startswith(".")]
     runs = {flight.flight_id: flight for flight in (_describe_run(season, name, GONE) for name in sorted(others))}
-    for dataset, row in gone:
-        # Its card may hold a later flight now.
+    for dataset, row in collection.list_rows():
+        # The row of a card that has failed stands for its earlier points, unless these have a run of their own.
+        if row["flight_id"] in ids or (row["name"] in failed and row["flight_id"] not in runs):
+            continue
         name = row["flight_id"] if row["name"] in {None, *cards} else row["name"]
         flight = runs.get(row["flight_id"]) or SeasonFlight(
             name, GONE, row["verdict"], flight_id=row["flight_id"], accepted=row["accepted"], points=row["points"],
             horizontal_m=row["horizontal_error_m"], vertical_m=row["vertical_error_m"], within_m=row["within_error_m"],
         )  # fmt: skip
-        yield replace(flight, dataset=season.shorten(dataset.location))
+        state = _EARLIER if row["name"] in cards else GONE
+        yield replace(flight, deliverables=state, dataset=season.shorten(dataset.location))
     if spare := [name for name in sorted(others) if season.locate_log(name).exists()]:
         say(f"note: no card has these names; their runs and deliveries stay until you delete them: {', '.join(spare)}")
 
@@ -136,6 +140,9 @@ def list_deliveries(flights: Sequence[SeasonFlight]) -> dict[str, Delivery]:
     """What the page of the deliveries must say of each flight, by its name."""
 
     def explain_refusal(flight: SeasonFlight) -> str:
+        if flight.deliverables.startswith("up to date"):
+            # Without `strict`, an unfit map is delivered too, and says so itself.
+            return ""
         if flight.accepted is False:
             return "Not accepted"
         if flight.verdict == Verdict.UNUSABLE:

@@ -21,6 +21,7 @@ from rasterio.enums import ColorInterp
 from pipeline.points.geoparquet import coordinates
 from stages.commands.api import open_run
 from tests.support.flights import copied, epitransfer
+from tests.support.web_page import write_outline
 
 pytestmark = pytest.mark.filterwarnings("ignore::stages.commands.api.VerdictWarning")
 
@@ -69,6 +70,23 @@ def test_points_and_model(small_run: Path, xyz: np.ndarray, plot: shapely.Polygo
     assert moved.num_rows == len(inside)
     model = pycolmap.Reconstruction(export(small_run, tmp_path / "a.colmap", "--area", area))
     assert 0.8 * len(inside) < model.num_points3D() <= len(inside)
+
+
+@pytest.mark.slow
+def test_a_model_has_only_the_cameras_that_show_its_area(small_run: Path, tmp_path: Path) -> None:
+    whole = pycolmap.Reconstruction(export(small_run, tmp_path / "whole.colmap"))
+    points = pq.read_table(small_run / "points").to_pandas()
+    first = points[points.frame_id == points.frame_id.min()]
+    # Behind the later photos.
+    nearest = first.iloc[first.depth_m.argmin()]
+    area = write_outline(tmp_path / "corner.geojson", shapely.Point(nearest.x, nearest.y).buffer(3.0))
+    part = pycolmap.Reconstruction(export(small_run, tmp_path / "part.colmap", "--area", area))
+    assert 0 < part.num_images() == part.num_frames() < whole.num_images()
+    for image in part.images.values():
+        assert image.num_points3D > 0
+        assert image.projection_center() == pytest.approx(whole.find_image_with_name(image.name).projection_center())
+    part.update_point_3d_errors()
+    assert part.compute_mean_reprojection_error() < 1.0
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
 """A mapping team cuts files out of a dataset, and opens it with its own programs."""
 
 import json
+import re
 import shutil
 from urllib.parse import unquote
 
@@ -15,8 +16,9 @@ import pytest
 import shapely
 from pyproj import Transformer
 
-from tests.support.flights import epitransfer
+from tests.support.flights import copied, epitransfer
 from tests.support.renamed_runs import copy_as_flight
+from tests.support.season_cards import write_flight
 from tests.support.web_page import write_outline
 
 pytestmark = pytest.mark.costly
@@ -105,3 +107,36 @@ def test_a_cut_opens_no_file_of_another_flight(datasets, tmp_path):
 def test_what_a_dataset_lacks_is_named(datasets, tmp_path, words, said):
     done = epitransfer("export", datasets / "usual", *words, cwd=tmp_path)
     assert (done.returncode, said in done.stderr, list(tmp_path.iterdir())) == (2, True, [])
+
+
+def test_a_cut_names_its_version_and_each_flight_with_its_verdict(datasets, tmp_path):
+    flights = pd.read_parquet(datasets / "usual/flights.parquet")
+    export(datasets / "usual", tmp_path / "a.csv")
+    stated = json.loads((tmp_path / "a.verdict.json").read_text())
+    assert stated["epitransfer_version"] == epitransfer("--version").stdout.split()[-1]
+    assert [(one["flight_id"], one["verdict"]) for one in stated["flights"]] == [
+        *zip(IDS, flights.verdict, strict=True)
+    ]
+    for name in ("a.laz", "a.copc.laz", "a.ply", "a.gpkg", "a.parquet"):
+        content = export(datasets / "usual", tmp_path / name).read_bytes()
+        assert all(f'"flight_id": "{flight_id}"'.encode() in content.replace(b"&quot;", b'"') for flight_id in IDS)
+        assert stated["epitransfer_version"].encode() in content
+
+
+@pytest.mark.parametrize("name", ["site.laz", "site.copc.laz"])
+def test_a_cut_is_no_reference_for_its_flights(datasets, tmp_path, name):
+    cut = export(datasets / "usual", tmp_path / name)
+    done = epitransfer("score", copied(datasets / "1", tmp_path / "run"), "--set", f"score.lidar={cut}")
+    assert (done.returncode, "E-LIDAR-14" in done.stderr) == (3, True)
+
+
+@pytest.mark.slow
+def test_a_cut_never_has_the_same_ground_from_two_zeros(small_flight, tmp_path):
+    for month in (5, 6):
+        write_flight(tmp_path / f"photos{month}", small_flight / "photos", month=month, count=3)
+        words = "--photos", f"photos{month}", "--out", f"run{month}", "--to", "fuse"
+        assert epitransfer("run", *words, "--set", "ingest.height_datum=takeoff", cwd=tmp_path).returncode == 0
+    assert epitransfer("collect", "run5", "run6", "--to", "dataset", cwd=tmp_path).returncode == 0
+    done = epitransfer("export", tmp_path / "dataset", "--to", tmp_path / "a.laz", "--no-strict")
+    assert (done.returncode, (tmp_path / "a.laz").exists()) == (4, False)
+    export(tmp_path / "dataset", tmp_path / "a.laz", *re.search(r"(--flight) (\S+);", done.stderr).groups())

@@ -236,6 +236,7 @@ def test_each_flight_takes_its_own_tiles_and_control_rows(small_flight, tmp_path
     said = " ".join(succeed(tmp_path).stderr.split())
     facts = {name: RunFolder(tmp_path / "runs" / name).facts for name in ("may", "june", "far")}
     assert [bool(one.refine.control_points) for one in facts.values()] == [True, False, False]
+    assert "may: left out 1 control row" in said
     assert [bool(one.score) for one in facts.values()] == [True, True, False]
     assert "far: it is not measured" in said
     assert "as in may/DJI_0001.JPG" in said

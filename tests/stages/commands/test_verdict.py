@@ -1,4 +1,4 @@
-"""The verdict reaches every summary and every file, and `--strict` acts on it."""
+"""The verdict reaches every summary and every file, also with `--no-strict`."""
 
 import json
 import re
@@ -26,6 +26,11 @@ def unusable(small_run: Path, tmp_path: Path) -> Path:
     return run
 
 
+def _find_marked(path: Path) -> Path:
+    """The file that has the verdict of an export."""
+    return {".csv": path.with_suffix(".verdict.json"), ".colmap": path / "verdict.json"}.get(path.suffix, path)
+
+
 def _stored(path: Path) -> tuple[str, list[str]]:
     """The verdict and the kinds of its reasons, as other programs read them from a file."""
     if path.suffix in {".ply", ".dxf"}:
@@ -44,8 +49,7 @@ def _stored(path: Path) -> tuple[str, list[str]]:
     elif path.suffix == ".parquet":
         found = {key.decode(): value.decode() for key, value in pq.read_metadata(path).metadata.items()}
     else:
-        beside = {".csv": path.with_suffix(".verdict.json"), ".colmap": path / "verdict.json"}
-        found = json.loads(beside.get(path.suffix, path).read_text())
+        found = json.loads(_find_marked(path).read_text())
     reasons = found["verdict_reasons"]
     return found["verdict"], [
         one.split(":")[0] for one in (json.loads(reasons) if isinstance(reasons, str) else reasons)
@@ -72,9 +76,10 @@ def _status(run: Path) -> tuple[str, list[str]]:
 )
 @pytest.mark.shares_stages
 def test_every_export_says_and_stores_it(unusable: Path, tmp_path: Path, name: str, product: str) -> None:
-    done = epitransfer("export", unusable, "--to", tmp_path / name, "--product", product, "--jobs", 1)
+    done = epitransfer("export", unusable, "--to", tmp_path / name, "--product", product, "--no-strict", "--jobs", 1)
     assert done.stdout.endswith("; verdict: unusable\n"), done.stderr
-    assert "warning: Verdict: unusable. Do not rely on this map. Not converged:" in done.stderr
+    assert "--no-strict. Verdict: unusable. Do not rely on this map. Not converged:" in done.stderr
+    assert b"--no-strict" in _find_marked(tmp_path / name).read_bytes()
     assert _stored(tmp_path / name) == _status(unusable)
     if product == "orthophoto":
         assert _stored(tmp_path / "a.sigma.tif") == _status(unusable)
@@ -98,10 +103,12 @@ def test_a_strict_export_refuses_only_an_unusable_map(small_run: Path, unusable:
 def test_the_verdict_beside_a_csv_file_follows_it(small_run: Path, unusable: Path, tmp_path: Path) -> None:
     to = tmp_path / "a.csv"
     for run in (copied(small_run, tmp_path / "other"), unusable):
-        assert epitransfer("export", run, "--to", to, "--overwrite", "--jobs", 1).returncode == 0
+        assert epitransfer("export", run, "--to", to, "--overwrite", "--no-strict", "--jobs", 1).returncode == 0
         assert _stored(to) == _status(run)
     (notes := tmp_path / "b.verdict.json").write_text('{"verdict": "mine"}')
-    assert "b.verdict.json was kept" in epitransfer("export", unusable, "--to", tmp_path / "b.csv", "--jobs", 1).stderr
+    assert (
+        "b.verdict.json was kept" in epitransfer("export", unusable, "--to", tmp_path / "b.csv", "--no-strict").stderr
+    )
     assert notes.read_text() == '{"verdict": "mine"}'
 
 
@@ -125,7 +132,7 @@ def test_a_strict_run_writes_its_report_but_no_exports(unusable: Path) -> None:
     ):
         assert text not in page
         assert text not in found["accuracy"]
-    assert epitransfer(*command).returncode == 0
+    assert epitransfer(*command, "--no-strict").returncode == 0
     assert _stored(unusable / "exports/a.ply")[0] == "unusable"
 
 
@@ -139,7 +146,9 @@ def test_volumes_and_comparisons(small_run: Path, unusable: Path, tmp_path: Path
     with pytest.warns(package.VerdictWarning, match="Not converged"):
         package.open_run(unusable).volumes(area)
     out = tmp_path / "changes"
-    assert epitransfer("compare", small_run, unusable, "--out", out).stdout.endswith("; verdict: unusable\n")
+    assert epitransfer("compare", small_run, unusable, "--out", out, "--no-strict").stdout.endswith(
+        "; verdict: unusable\n"
+    )
     assert {_stored(out / name)[0] for name in ("changes.json", "changes.tif", "points.parquet")} == {"unusable"}
     assert "Not converged: in the second flight" in (out / "report.html").read_text(encoding="utf-8")
 
@@ -156,6 +165,6 @@ def test_python(unusable: Path, tmp_path: Path) -> None:
     with pytest.raises(package.UnusableMapError):
         package.run(out=unusable, first="report", strict=True, jobs=1)
     with pytest.warns(package.VerdictWarning):
-        assert yaml.safe_load(run.export(tmp_path / "lens.yaml").read_text())["verdict"] == "unusable"
+        assert yaml.safe_load(run.export(tmp_path / "lens.yaml", strict=False).read_text())["verdict"] == "unusable"
     change_manifest(unusable, lambda manifest: manifest["stages"].pop("fuse"))
     assert (run.verdict, run.verdict_reasons) == _status(unusable) == (None, [])

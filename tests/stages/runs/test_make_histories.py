@@ -151,7 +151,7 @@ def test_a_map_that_fails_does_so_each_time_and_everywhere(fresh, make, tmp_path
     site = copy_site(fresh(STATES[2]), tmp_path / "site")
     for makefile in ("Makefile", RELEASED_MAKEFILE):
         assert "Error 8" in make(site, "-f", makefile).stderr
-    for words in ("run --out run", "status run --check", "collect run --to all", "export run --to a.csv --strict"):
+    for words in ("run --out run", "status run --check", "collect run --to all", "export run --to a.csv"):
         done = epitransfer(*words.split(), "--json", cwd=site)
         assert done.returncode == 8
         assert "accept.within_m = 0.0001" in done.stdout
@@ -173,7 +173,7 @@ def test_results_of_a_hint_are_named_and_kept(fresh, make, tmp_path):
     assert "no longer set" not in make(site, "configure").stderr
 
 
-def test_a_flight_with_more_photos_replaces_itself(fresh, tmp_path):
+def test_a_flight_with_more_or_fewer_photos_replaces_itself(fresh, tmp_path):
     def collect(*states):
         epitransfer("collect", *(fresh(state) / "run" for state in states), "--to", tmp_path).check_returncode()
         return {file.stem for file in tmp_path.glob("items/*")}, len(list(tmp_path.glob("points/*")))
@@ -181,4 +181,5 @@ def test_a_flight_with_more_photos_replaces_itself(fresh, tmp_path):
     fewer, _ = collect(STATES[0])
     more, folders = collect(STATES[1])
     assert (len(more - fewer), len(more), folders) == (1, 1, 1)
-    assert collect(STATES[0]) == collect(*STATES[:2]) == (fewer | more, 2)
+    assert collect(STATES[0]) == (fewer, 1)
+    assert collect(*STATES[:2]) == (fewer | more, 2)

@@ -278,7 +278,9 @@ def run_case(case: Case, flights: Flights, folder: Path) -> Result:
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     (folder / "workflow.toml").write_text(case.prepare(flights, folder / "input"), encoding="utf-8")
-    done = epitransfer("run", folder / "workflow.toml", "--out", folder / "run", "--jobs", 1, "--to", case.last)
+    done = epitransfer(
+        "run", folder / "workflow.toml", "--out", folder / "run", "--no-strict", "--to", case.last, "--jobs", 1
+    )
     said = done.stderr + done.stdout
     (folder / "said.txt").write_text(said, encoding="utf-8")
     if done.returncode:

@@ -64,7 +64,7 @@ def try_control(flight, folder, seed, *, is_spoiled=True, smaller=1.0):
         write = write_tile if source == "tiles" else write_raster
         file = write(folder / ("tile.laz" if source == "tiles" else "dsm.tif"), _spoil(xyz, spoil, size, rng))
         setting = f"refine.reference={file}"
-    done = epitransfer("run", "--out", run, "--to", "fuse", "--jobs", "1", f"--set={setting}")
+    done = epitransfer("run", "--out", run, "--to", "fuse", "--no-strict", "--jobs", "1", f"--set={setting}")
     told = done.stdout + done.stderr
     verdict = re.search(r"error\[(\S+)\]" if done.returncode else r"Verdict: (\w+)", told)[1]
     return Outcome(source, spoil, size, verdict, _measure_error(flight, run) if verdict == "good" else 0.0, told)

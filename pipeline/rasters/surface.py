@@ -157,7 +157,11 @@ class Surface:
         unit_m = metres_per_unit(self.points.crs)[2]
         errors_m = {}
         for name, (x, y, z) in places.items():
-            cells = surface.read(Grid(x - cell / 2.0, y + cell / 2.0, cell, 1, 1))
+            window = Grid(x - cell / 2.0, y + cell / 2.0, cell, 1, 1)
+            if not surface.read(Grid.covering(window.box, cell)).is_known.all():
+                # At its edge, a file has only the cell itself.
+                window = Grid.covering((x, y, x, y), cell)
+            cells = surface.read(window)
             if cells.is_known.item():
                 errors_m[name] = float(cells.height_m.item() - z * unit_m)
         return errors_m

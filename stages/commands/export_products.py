@@ -45,7 +45,15 @@ from stages.commands.run_volumes import measure_run, warn_of_outlines
 from stages.runs.delivery import Clearance, judge_delivery
 from stages.runs.plan import PlannedProduct, RunPlan, open_executor, predict_product_key
 from stages.runs.registry import with_product_sections
-from stages.runs.results import add_origin, check_unchanged, digest_results, open_points, open_result
+from stages.runs.results import (
+    add_origin,
+    can_use_dense_points,
+    check_unchanged,
+    digest_results,
+    open_points,
+    open_result,
+    warn_of_unused_dense,
+)
 from stages.runs.surfaces import load_transform
 from stages.runs.workflow import find_configuration
 
@@ -222,6 +230,9 @@ class Exporter:
     def _write(self, request: ExportRequest, provenance: Provenance, products: _Products, *, overwrite: bool) -> Export:
         began = time.perf_counter()
         verdict = add_origin(self._folder, self._clear(request))
+        has_lost_dense = self._folder.stage_record("dense") and not can_use_dense_points(self._folder)
+        if has_lost_dense and request.format.has_classes:
+            warn_of_unused_dense(self._folder)
         with self._scratch(request) as scratch:
             work = Work(self._executor, ProgressReporter(run=self._folder.root), scratch)
             if opened := self._open_map(request):

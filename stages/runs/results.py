@@ -101,7 +101,7 @@ def open_points(
         if dense:
             say(f"note: using the dense points of {run}")
         elif folder.stage_record("dense"):
-            say(f"warning: {_explain_unused_dense(folder)}. Run: epitransfer dense {quote(run)}")
+            warn_of_unused_dense(folder)
         elif "dense" in folder.unused_stages and folder.output_path("dense").exists():
             say(f"note: using the sparse points of {run}, because its workflow has no [dense]")
     points = load_points(folder, dense=dense)
@@ -136,10 +136,12 @@ def add_origin(folder: RunFolder, judgement: Judgement | None) -> Judgement | No
     return replace(judgement, metadata={"flight_id": label.flight_id, "epitransfer_version": label.version, **errors})
 
 
-def _explain_unused_dense(folder: RunFolder) -> str:
+def warn_of_unused_dense(folder: RunFolder) -> None:
+    """For a run that has had dense points, and cannot use them."""
+    why = "the dense points are out of date and not used"
     if _dense_fits(folder):
-        return "the dense points were deleted, so what is not finished yet is computed from the sparse ones"
-    return "the dense points are out of date and not used"
+        why = "the dense points were deleted, so what is not finished yet is computed from the sparse ones"
+    say(f"warning: {why}. Run: epitransfer dense {quote(folder.root)}")
 
 
 def load_points(folder: RunFolder, crs: str | None = None, *, dense: bool) -> PointDataset:

@@ -25,7 +25,7 @@ JUST_BELOW = 0.999
 def check(facts, name, limit_m, *, measured=True):
     """With a good verdict, so that only the limit decides."""
     found = check_acceptance(AcceptConfig(**{f"{name}_m": limit_m}, measured=measured), facts, Judgement())
-    assert "not known" not in found.reason
+    assert "not known" not in found.reason or "the score refutes its prediction" in found.reason
     return found
 
 

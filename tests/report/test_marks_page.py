@@ -139,6 +139,7 @@ def test_a_second_tab_erases_no_work(page, tmp_path):
     text = render_marks_page(marked, images, Path("run"))
     (tmp_path / "index.html").write_text(text, encoding="utf-8")
     (tmp_path / "other.html").write_text(text + REMOTE, encoding="utf-8")
+    page.tab.ask("Page.setBypassCSP", enabled=True)
     page.load(tmp_path / "index.html")
     names = {name for name, _ in marks_of(parse_control_points(page.save()))}
     # A frame is a second document with the same storage, as a tab is.

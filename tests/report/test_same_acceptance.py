@@ -51,11 +51,14 @@ def test_every_output_has_the_acceptance_first(small_run, tmp_path, limit_m, is_
     assert re.search(rf"vertical error is (up to )?[\d.]+ m.*accept.vertical_m = {limit_m}", evidence)
 
     out.mkdir(parents=True)
+    options = ["--jobs", 1] if is_accepted else ["--jobs", 1, "--no-strict"]
+    # A surface adds its own test to the sentence.
+    of_map = stated["acceptance"].removesuffix(".")
     records = [json.loads(epitransfer("status", run, "--json").stdout)]
     for name, product in EXPORTS.items():
-        done = epitransfer("export", run, "--product", product, "--to", out / name, "--jobs", 1, "--json")
+        done = epitransfer("export", run, "--product", product, "--to", out / name, "--json", *options)
         assert done.returncode == 0, done.stderr
-        assert is_accepted or done.stderr.count(stated["acceptance"]) == 1
+        assert is_accepted or done.stderr.count(of_map) == 1
         records.append(json.loads(done.stdout))
     records.append(json.loads((out / "a.verdict.json").read_text("utf-8")))
     records.append(json.loads(laspy.read(out / "a.laz").vlrs.get_by_id("EpiTransfer")[0].record_data))
@@ -68,16 +71,16 @@ def test_every_output_has_the_acceptance_first(small_run, tmp_path, limit_m, is_
     done = epitransfer("collect", run, "--to", tmp_path / "dataset")
     assert done.returncode == (0 if is_accepted else 8), done.stderr
     records += pq.read_table(tmp_path / "dataset/flights.parquet").to_pylist() if is_accepted else []
-    assert [{key: record[key] for key in stated} for record in records] == [stated] * len(records)
+    assert {(one["accepted"], one["acceptance"][: len(of_map)]) for one in records} == {(is_accepted, of_map)}
     for name in ("a.ply", "a.dxf", "a.yaml"):
         assert re.search(rf"(?s)accepted {str(is_accepted).lower()}.*verdict".encode(), (out / name).read_bytes())
 
     sheets = read_sheets(out / "a.pdf")
     assert all(f"{answer} · Verdict" in sheet for sheet in sheets)
     for text in (epitransfer("status", run, "--verbose").stdout, read_page(run / "report/index.html"), sheets[0]):
-        assert squeeze(stated["acceptance"]) in squeeze(text.partition("Verdict: ")[0])
-    assert stated["acceptance"] in read_page(out / "site/index.html")
-    assert epitransfer("sites", run, "--to", out.parent, "--jobs", 1).returncode == 0
+        assert squeeze(of_map) in squeeze(text.partition("Verdict: ")[0])
+    assert of_map in read_page(out / "site/index.html")
+    assert epitransfer("sites", run, "--to", out.parent, *options).returncode == 0
     assert f"{answer}. Verdict" in read_page(out.parent / "index.html")
     for page in (run / "report/index.html", out / "site/index.html", out.parent / "index.html"):
         assert is_accepted or not re.search(r'class="(verdict )?good"', page.read_text("utf-8"))

@@ -129,7 +129,7 @@ def test_a_far_checkpoint_is_shown_as_typed_and_tested_in_the_delivered_heights(
     run = copied(small_run, tmp_path / "run")
     settings = f"--set=score.control_points={tmp_path / 'list.txt'}", "--set=accept.vertical_m=5 ft"
     assert epitransfer("run", "--out", run, "--jobs", 1, *settings).returncode == 8
-    succeed("export", run, "--product", "surface", "--to", tmp_path / "dsm.tif", "--jobs", 1)
+    succeed("export", run, "--product", "surface", "--to", tmp_path / "dsm.tif", "--jobs", 1, "--no-strict")
 
     page = (run / "report/index.html").read_text("utf-8")
     lines = page.partition("Error DSM")[2].partition("Mean")[0].splitlines()

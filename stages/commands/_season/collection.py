@@ -70,7 +70,7 @@ def _update_datasets(season: Season, mapped: Sequence[str], waiting: set[str]) -
         flights, twins = _set_twins_aside(_put_usual_first(flights))
         for flight in flights:
             warn_of_flight(flight)
-        stored, unfit = _store(flights, datasets, _list_set_aside(season))
+        stored, unfit = _store(flights, datasets, list_set_aside(season))
     refused |= {str(flight.card): error for flight, error in (twins | unfit).items()}
     for one in stored:
         for earlier in one.replaced:
@@ -81,7 +81,7 @@ def _update_datasets(season: Season, mapped: Sequence[str], waiting: set[str]) -
     return Collection(filled, copies, refused)
 
 
-def _list_set_aside(season: Season) -> set[str]:
+def list_set_aside(season: Season) -> set[str]:
     """The ids of the flights that have a run, but no card."""
     ids = set()
     for run in season.runs.iterdir():

@@ -23,7 +23,7 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.report.accuracy_statement import describe_accuracy
 from pipeline.report.web_list import Delivery
 from stages.commands._season.cards import Outcome
-from stages.commands._season.collection import Collection
+from stages.commands._season.collection import Collection, list_set_aside
 from stages.commands._season.layout import Season, write_whole
 from stages.commands._season.schedule import describe_problem
 from stages.runs.delivery import judge_map
@@ -59,11 +59,14 @@ def list_flights(
     season: Season, cards: Sequence[str], outcomes: Mapping[str, Outcome], collection: Collection
 ) -> list[SeasonFlight]:
     """Those of all cards, also of other calls; then those whose card is gone."""
-    flights = [_describe_card(season, name, outcomes.get(name), collection) for name in cards]
+    set_aside = list_set_aside(season)
+    flights = [_describe_card(season, name, outcomes.get(name), collection, set_aside) for name in cards]
     return [*flights, *_list_gone(season, flights, collection)]
 
 
-def _describe_card(season: Season, name: str, outcome: Outcome | None, collection: Collection) -> SeasonFlight:
+def _describe_card(
+    season: Season, name: str, outcome: Outcome | None, collection: Collection, set_aside: set[str]
+) -> SeasonFlight:
     flight = _describe_run(season, name, _describe_deliverables(season, name, outcome))
     problem = (outcome or Outcome.load(season, name)).problem
     rows = collection.list_rows()
@@ -74,7 +77,8 @@ def _describe_card(season: Season, name: str, outcome: Outcome | None, collectio
     elif error:
         problem = f"The dataset is not up to date with it. {describe_problem(error)}"
     if problem:
-        homes = [dataset for dataset, row in rows if row["name"] == (original or name)]
+        own_rows = (one for one in rows if one[1]["flight_id"] not in set_aside)
+        homes = [dataset for dataset, row in own_rows if row["name"] == (original or name)]
     if problem and homes and not (original or error):
         problem = f"The dataset keeps its earlier points. {problem}"
     return replace(flight, problem=problem, dataset=season.shorten(homes[0].location) if homes else None)

@@ -148,12 +148,13 @@ def test_status_names_other_libraries(small_run, tmp_path):
 
 
 @pytest.mark.costly
-def test_a_flight_far_from_the_zone_is_named(runs, tmp_path):
+def test_a_flight_far_from_the_zone_is_refused(runs, tmp_path):
     """A CRS without an EPSG code has no area of use."""
     far = "+proj=tmerc +lon_0=-100 +datum=WGS84 +type=crs"
-    assert "stretches lengths by" in collect(tmp_path, runs[0], "--crs", far).stderr
-    done = epitransfer("collect", runs[1], "--to", tmp_path)
+    done = epitransfer("collect", runs[0], "--to", tmp_path / "far", "--crs", far)
     assert (done.returncode, "stretches lengths by" in done.stderr) == (4, True)
+    assert "without --crs" in done.stderr
+    collect(tmp_path / "near", runs[0])
 
 
 @pytest.fixture

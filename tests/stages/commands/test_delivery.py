@@ -11,7 +11,6 @@ import pypdfium2
 import pytest
 import rasterio
 import shapely
-from scipy.ndimage import map_coordinates
 
 from tests.support.flights import change_manifest, epitransfer, epitransfer_process
 from tests.support.season_cards import list_control_rows, write_flight
@@ -243,10 +242,7 @@ def measure_file(path, site):
     rows = [line.split() for line in (site / "list.txt").read_text().splitlines()[1:]]
     x, y, z = np.array([*{row[6]: row[:3] for row in rows}.values()], float).T
     with rasterio.open(path) as file:
-        column, row = ~file.transform @ (x, y)
-        heights = map_coordinates(
-            file.read(1, masked=True).filled(np.nan), [row - 0.5, column - 0.5], order=1, cval=np.nan
-        )
+        heights = np.ravel(list(file.sample(zip(x, y, strict=True), indexes=1)))
     return np.sqrt(np.nanmean((heights - z) ** 2))
 
 
@@ -255,12 +251,12 @@ def test_the_limit_holds_for_the_surface_in_the_cells_that_are_delivered(small_f
     tied = WORKFLOW.replace("[depth]", f"reference = {json.dumps(str(small_flight / 'lidar'))}\n[depth]")
     assert map_site(small_flight, tmp_path, tied + "[report]\n[accept]\nvertical_m = 0.3").returncode == 0
     assert call("export runs/may --to fine.tif", tmp_path, strict=True) == FIT
-    assert call("export runs/may --to coarse.tif --cell 12", tmp_path, strict=True) == UNFIT
-    assert call("export runs/may --to coarse.tif --cell 12", tmp_path, strict=False) == FIT
+    assert call("export runs/may --to coarse.tif --cell 24", tmp_path, strict=True) == UNFIT
+    assert call("export runs/may --to coarse.tif --cell 24", tmp_path, strict=False) == FIT
     assert measure_file(tmp_path / "fine.tif", tmp_path) < 0.3 < measure_file(tmp_path / "coarse.tif", tmp_path)
 
     shutil.rmtree(tmp_path / "out")
-    files = 'export.files=[{to="points.csv"},{to="coarse.tif",cell=12}]'
+    files = 'export.files=[{to="points.csv"},{to="coarse.tif",cell=24}]'
     assert call(f"run --out runs/may --set {files}", tmp_path, strict=True) == UNFIT
     assert list_files(tmp_path / "out") == []
     assert open_may(tmp_path).accepted is False

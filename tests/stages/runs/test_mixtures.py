@@ -46,7 +46,13 @@ def test_nothing_uses_old_results_with_new_frames(run: Path, small_run: Path, sm
         *((stage, run) for stage in ("match", "refine", "depth", "dense", "score", "sensitivity", "report", "fuse")),
     ):
         done = epitransfer(*words)
-        assert (done.returncode, "E-RUN-18" in done.stderr) == (2, True), (words, done.stderr)
+        assert (done.returncode, "E-RUN-18" in done.stderr) == (
+            9 if words[0] in ("export", "volume", "compare") else 2,
+            True,
+        ), (
+            words,
+            done.stderr,
+        )
     with pytest.raises(package.UsageError, match="E-RUN-18"):
         package.open_run(run).volumes(area)
     assert package.open_run(run).points() == points
@@ -72,10 +78,10 @@ def test_a_stage_does_not_use_other_settings_than_its_inputs(run: Path, stage: s
     assert setting.partition("=")[0] in done.stderr
 
 
-def test_inputs_that_are_only_stale_give_a_warning(run: Path, tmp_path: Path) -> None:
-    for words in (("depth", run, "--set", "match.spacing_px=30"), ("export", run, "--to", tmp_path / "a.ply")):
-        done = epitransfer(*words)
-        assert (done.returncode, "out of date" in done.stderr) == (0, True), done.stderr
+def test_a_stage_runs_on_stale_inputs_but_their_map_stays_inside(run: Path, tmp_path: Path) -> None:
+    for words, code in ((("depth", "--set", "match.spacing_px=30"), 0), (("export", "--to", tmp_path / "a.ply"), 9)):
+        done = epitransfer(words[0], run, *words[1:])
+        assert (done.returncode, "out of date" in done.stderr) == (code, True), done.stderr
 
 
 def test_score_and_report_leave_out_outdated_results(run: Path) -> None:

@@ -11,7 +11,7 @@ PINS := --constraint constraints.txt
 CHECKS = $(BIN)/python -m tests.support.ci --jobs $(JOBS)
 PYTEST = -m pytest -n $(JOBS) --dist worksteal
 REPLAYED := weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer caliterra copr orbit substation \
-	solar tower lund halt monstree kitchen berlin campus fields
+	solar tower lund halt monstree kitchen berlin campus fields climb
 SLOW := slow or real
 HEAVY := costly or large
 COMPILE = $(BIN)/python -c 'from stages.commands import workers; workers.compile_all()'
@@ -65,7 +65,7 @@ help:
 	@echo "make bench-samples           map the samples of other programs, and score depths against the laser of ddad"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 108 real cases"
-	@echo "make bench-replay            map 71 real and rendered cases again, beside the last commit; and 60 stretches of free flights"
+	@echo "make bench-replay            map 71 real and rendered cases again, beside the last commit; and 62 stretches of free flights"
 	@echo "make bench-rules             turn each rule off in turn, and print what it earns"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
 	@echo "make bench-autopilots        compare stated errors with the truth on 108 rendered flights with an autopilot"

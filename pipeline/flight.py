@@ -41,6 +41,8 @@ TURN = ("turn_right_deg", "turn_down_deg", "turn_forward_deg")
 _SIGMA_POSITION = ("sigma_east_m", "sigma_north_m", "sigma_up_m")
 _SIGMA_GIMBAL = ("sigma_yaw_deg", "sigma_pitch_deg", "sigma_roll_deg")
 OFFSET_SIGMAS = ("sigma_delay_s", "own_sigma_delay_s", "sigma_lever_arm_m")
+# Positions with a smaller sigma were corrected.
+_RTK_M = 0.5
 _SIGMA_UNITS = np.repeat([1.0, np.radians(1.0)], 3)
 Value = TypeVar("Value")
 
@@ -300,7 +302,18 @@ def measured_poses_from_table(table: pa.Table) -> dict[str, MeasuredPose]:
     offsets = numpy_columns(table, OFFSET_SIGMAS)
     sorties = table.column("sortie").to_pylist() if "sortie" in table.column_names else [None] * len(table)
     poses = map(build_measured_pose, rotation, centre, sigmas, own_sigmas, times_ns, velocity, offsets, sorties)
-    return dict(zip(table.column("frame_id").to_pylist(), poses, strict=True))
+    marked = (
+        replace(one, is_plain_tag=True) if is_plain else one
+        for one, is_plain in zip(poses, _find_plain_tags(table), strict=True)
+    )
+    return dict(zip(table.column("frame_id").to_pylist(), marked, strict=True))
+
+
+def _find_plain_tags(frames: pa.Table) -> list[bool]:
+    """Drones that know the time of their positions also tag their height above take-off, or have RTK."""
+    is_exif = [source.startswith("exif position") for source in frames.column("pose_source").to_pylist()]
+    is_plain = np.isnan(numpy_column(frames, "above_takeoff_m")) & (numpy_column(frames, "sigma_east_m") > _RTK_M)
+    return list(is_plain & np.array(is_exif, np.bool_))
 
 
 def build_measured_pose(

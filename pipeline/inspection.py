@@ -50,6 +50,7 @@ from pipeline.readers.files import (
     RASTER_SUFFIXES,
     TILE_SUFFIXES,
     VIDEO_SUFFIXES,
+    describe_other_files,
     describe_other_photos,
     find_files,
     find_masks,
@@ -245,7 +246,7 @@ def describe(
     if not out:
         raise InputError(
             "E-INSPECT-01", "no file with a known format", where=source,
-            found=other_photos or ("a folder" if Path(source).is_dir() else Path(source).name),
+            found=other_photos or (describe_other_files([source]) if Path(source).is_dir() else Path(source).name),
             expected="photos, logs, bags, videos, a calibration, tiles, rasters, outlines, tables, or a run folder",
             hint=CONVERT_PHOTOS if other_photos
             else "if a log has another file extension, give the file itself, not its folder",

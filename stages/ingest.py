@@ -21,7 +21,6 @@ from pipeline.georeferencing.ingest_findings import (
 )
 from pipeline.georeferencing.ingest_tables import IngestTables, track_tables
 from pipeline.georeferencing.log_streams import LogStreams, Mount
-from pipeline.orientation.log_checks import suggest_mount
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.readers.files import as_list
 from pipeline.readers.text.column_names import UNUSED_COLUMNS
@@ -112,8 +111,6 @@ def _list_warnings(flight: IngestedFlight, config: IngestConfig) -> Iterator[str
     yield from flight.oriented.warnings
     if not config.use_positions:
         yield "the logged positions are not used, since ingest.use_positions is false"
-    if logs and (setting := suggest_mount(list(flight.oriented.verdicts.values()), _mount(config.mount))):
-        yield f"ingest.mount does not fit the photos and is not used. These angles fit: {setting}"
     yield from list_source_problems(logs, config.position_source)
     yield from list_problems(tables, flight.georeferenced, logs, flight.recordings.mark_problems)
     yield from describe_placement(tables, flight.facts)

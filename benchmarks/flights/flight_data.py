@@ -410,7 +410,15 @@ FLIGHTS = {
         "a7f111580c5b5a7db690575bb2935822e8935b51",
         f"{free_flights.CAMPUS}/frames",
         118,
-        free_flights.convert_campus,
+        partial(free_flights.convert_frames, free_flights.CAMPUS),
+    ),
+    "climb": PublicFlight(
+        "adirofir123/Visual-Navigation-for-Drones",
+        "a7f111580c5b5a7db690575bb2935822e8935b51",
+        f"{free_flights.CLIMB}/frames",
+        len(free_flights.CLIMB_FRAMES),
+        partial(free_flights.convert_frames, free_flights.CLIMB),
+        names=tuple(f"frame_{number:06d}.jpg" for number in free_flights.CLIMB_FRAMES),
     ),
     "campus_video": PublicFlight(
         "adirofir123/Visual-Navigation-for-Drones",

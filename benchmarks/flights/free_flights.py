@@ -1,4 +1,4 @@
-"""Writes the positions of two flights whose camera looks ahead and down, and turns."""
+"""Writes the positions of flights whose camera looks ahead and down, and that turn or climb."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ from scipy.ndimage import median_filter
 from pipeline.geometry.arrays import Floats
 
 CAMPUS = "drone-visual-navigation/Dataset/preprocessed/DJI_20260427152735_0019_D/reference"
+CLIMB = "drone-visual-navigation/Dataset/preprocessed/DJI_20260427152226_0017_D/reference"
+CLIMB_FRAMES = range(599, 1020, 30)
 # Before and after these frames of the video, the times of the track are not known well enough.
 FIELDS_FRAMES = range(600, 3101, 50)
 _FRAMES_PER_S = 29.97
@@ -28,11 +30,11 @@ _LEAST_STEP_M = 0.3
 _MEAN_TICKS = 1.07
 
 
-def convert_campus(read: Callable[[str], str], out: Path) -> None:
-    """Writes positions.csv, as the authors took it from the video's subtitles."""
-    listed = csv.DictReader(read(f"{CAMPUS}/reference_frames.csv").splitlines())
+def convert_frames(folder: str, read: Callable[[str], str], out: Path) -> None:
+    """Writes positions.csv for the frames that were taken, as the authors took it from the video's subtitles."""
+    listed = csv.DictReader(read(f"{folder}/reference_frames.csv").splitlines())
     rows = [(Path(row["image_path"]).name, row["drone_lat"], row["drone_lon"], row["rel_alt_m"]) for row in listed]
-    _write_positions(out, rows)
+    _write_positions(out, (row for row in rows if (out / "photos" / row[0]).exists()))
 
 
 def convert_campus_video(read: Callable[[str], str], out: Path) -> None:

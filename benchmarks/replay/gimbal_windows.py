@@ -1,4 +1,4 @@
-"""Maps stretches of two flights whose gimbal held one pitch and no roll, and whose logged positions are right.
+"""Maps stretches of three flights whose gimbal held one pitch and no roll, and whose logged positions are right.
 
 Each stretch is mapped without a focal length, and with one in EXIF that is 8 or 9 % off. It is wrong if a position
 is replaced, a second lens appears, a camera ends over 5 m from its log, or a pitch or roll is off by over 5 degrees
@@ -43,6 +43,7 @@ class _GimbalFlight:
 _FLIGHTS = {
     "fields": _GimbalFlight(-30.0, 26, {8: range(3, 44, 5), 15: range(4, 37, 9), 30: range(10, 22, 21)}),
     "campus": _GimbalFlight(-45.0, 23, {8: range(5, 111, 11), 15: range(8, 104, 22), 30: range(66, 89, 44)}),
+    "climb": _GimbalFlight(-45.0, 23, {15: range(1)}),
 }
 
 
@@ -102,7 +103,7 @@ def _judge(run: Path, true_pitch_deg: float) -> tuple[str, str]:
 def main() -> int:
     """Exits with 1 if over 3 % of the stretches are wrong."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("stretches", nargs="*", help="such as campus,90,15,none or fields,27,15,exif; default: 60")
+    parser.add_argument("stretches", nargs="*", help="such as campus,90,15,none or fields,27,15,exif; default: 62")
     parser.add_argument("--jobs", type=int, default=1, help="stretches at a time; default: 1")
     parser.add_argument("--out", type=Path, default=Path("runs/replay"), help="default: runs/replay")
     options = parser.parse_args()

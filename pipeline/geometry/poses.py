@@ -72,6 +72,7 @@ class MeasuredPose(CameraPose):
     turn_rad_s: Floats | None = None
     velocity_m_s: Floats | None = None  # (3,) ENU, if the log or the tags have it
     sortie: int | None = None  # The poses of one camera on one take-off have one number; None in earlier runs
+    is_plain_tag: bool = False  # Whether its position is only in EXIF, from a camera that does not say how old it is
 
     @property
     def receiver_sigma_m(self) -> Floats:

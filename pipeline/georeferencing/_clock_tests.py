@@ -22,6 +22,9 @@ _LARGEST_ERROR_RAD = np.radians(5.0)
 _CLOCK_FLOOR_RAD = np.radians(0.1)
 # Offsets that differ by more than this are rivals.
 _APART_S = 0.5
+# A flight goes one way if its mean velocity has this share of its speed. Three strips there and back have a third.
+_ONE_WAY_SHARE = 0.6
+_HOVER_M_S = 0.1
 
 PairRays = tuple[int, int, Floats, Floats]
 """Indices of two photos, and (n, 3) unit rays of their matches in each camera."""
@@ -30,6 +33,16 @@ PairRays = tuple[int, int, Floats, Floats]
 def can_test_clock(streams: LogStreams, match: ClockMatch) -> bool:
     """Whether the log has attitudes at the times of the photos."""
     return bool(np.any(np.isfinite(camera_poses(streams, match.log_ns).rotation)))
+
+
+def hides_clock_error(streams: LogStreams, match: ClockMatch) -> bool:
+    """Whether the photos move mostly one way. A wrong clock then shifts the map, and hardly changes its shape."""
+    poses = camera_poses(streams, match.log_ns)
+    velocity_m_s = poses.velocity_m_s[np.isfinite(poses.centre_m + poses.velocity_m_s).all(axis=1)]
+    if not len(velocity_m_s):
+        return False
+    speed_m_s = np.linalg.norm(velocity_m_s, axis=1).mean()
+    return bool(np.linalg.norm(velocity_m_s.mean(axis=0)) > max(_ONE_WAY_SHARE * speed_m_s, _HOVER_M_S))
 
 
 def refine_clock_offset(pairs: Sequence[PairRays], streams: LogStreams, match: ClockMatch) -> ClockMatch:
@@ -60,6 +73,7 @@ def refine_clock_offset(pairs: Sequence[PairRays], streams: LogStreams, match: C
         offset_sigma_s=sigma_s,
         anchors=errors.shape[1],
         note="",
+        is_guess=False,
     )
 
 

@@ -11,6 +11,7 @@ from dataclasses import replace
 import cv2
 import numpy as np
 
+from pipeline.engine.facts import require
 from pipeline.geometry.arrays import Singles
 from pipeline.georeferencing.offers import offer_tags
 from pipeline.georeferencing.photo_sets import distance_m
@@ -29,8 +30,8 @@ _LEAST_DETAIL = 0.5
 _ORIGINAL_NAME = re.compile(r".*\d{3,}")
 # A photo is compared with at most so many others for each clue.
 _MOST_COMPARED = 3
-# Photos with the same name are not compared if they have other times, and places that are farther apart.
-_SAME_PLACE_M = 50.0
+# Programs that round or correct a position move it less.
+_REWRITTEN_M = 50.0
 
 
 def mark_copies(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
@@ -79,10 +80,7 @@ def _name(record: PhotoRecord) -> str:
 def _is_copy(record: PhotoRecord, original: PhotoRecord) -> bool:
     if record.serial and original.serial and record.serial != original.serial:
         return False
-    is_elsewhere = (
-        record.position and original.position and distance_m(record.position, original.position) > _SAME_PLACE_M
-    )
-    if is_elsewhere and record.time != original.time:
+    if record.time != original.time and _is_elsewhere(record, original):
         return False
     # The frames of a hover look alike, but are neighbours in one folder with other tags.
     is_neighbour = posixpath.dirname(record.location) == posixpath.dirname(original.location)
@@ -91,6 +89,14 @@ def _is_copy(record: PhotoRecord, original: PhotoRecord) -> bool:
     if is_neighbour and not (has_same_name or has_same_tags):
         return False
     return _show_the_same(record, original)
+
+
+def _is_elsewhere(one: PhotoRecord, other: PhotoRecord) -> bool:
+    """A mission may be repeated to the centimetre. Only a program that has rewritten a file changes its digits."""
+    if one.position is None or other.position is None:
+        return False
+    forms = {(photo.width, photo.time_source, require(photo.position).source) for photo in (one, other)}
+    return distance_m(one.position, other.position) > (_REWRITTEN_M if len(forms) > 1 else 0.0)
 
 
 def _show_the_same(one: PhotoRecord, other: PhotoRecord) -> bool:

@@ -81,6 +81,10 @@ class Frame:
             at_camera = here.rotation_ecef_from_enu.T @ origin.rotation_ecef_from_enu @ rotation
         return replace(self, q_wxyz=quaternion_from_rotation(rotation), angles_deg=np.degrees(gimbal_angles(at_camera)))
 
+    def without_attitude(self) -> Frame:
+        """The frame whose rotation is unknown."""
+        return replace(self, q_wxyz=np.full(4, np.nan), angles_deg=np.full(3, np.nan))
+
     def leave_out(self, problem: str) -> Frame:
         """The frame that no stage uses."""
         return replace(self, usable=False, problem=problem)

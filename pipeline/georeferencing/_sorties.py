@@ -27,6 +27,8 @@ _LAST_NUMBER = re.compile(r"(.*?)(\d+)(\D*)")
 _DATE = re.compile(r"\d{6,}")
 LAST_NUMBER = 9999
 """After this running number, a camera starts again at 1."""
+# Some drones do so earlier. So many photos at that turn may have been deleted.
+_LAST_SHORT_NUMBER, _MOST_SKIPPED = 999, 20
 # The folders that cameras make on a card, such as 100MEDIA, or DJI_202406011200_001 for a mission.
 _CAMERA_FOLDER = re.compile(r"(^|/)(\d{3}\w{0,5}|DJI_\d{3}[^/]*)$")
 # A landing and a new start take longer.
@@ -163,10 +165,11 @@ def _list_exposures(photos: Sequence[PhotoRecord]) -> Exposures:
     ]
     card = _number_keys(cards)
     numbers = np.array([name.number for name in names])
+    time_s = np.array([photo.time.timestamp() for photo in photos if photo.time])
     for rows in rows_by_group(card).values():
-        numbers[rows] = _unwrap_counter(numbers[rows])
+        numbers[rows] = _unwrap_counter(_unwrap_short_counter(numbers[rows], time_s[rows]))
     return Exposures(
-        time_s=np.array([photo.time.timestamp() for photo in photos if photo.time]),
+        time_s=time_s,
         centre_m=np.array([_find_centre(photo) for photo in photos]),
         series=_number_keys([(name.folder, name.start, name.end) for name in names]),
         pattern=_number_keys([(name.start, name.end) for name in names]),
@@ -187,6 +190,18 @@ def _unwrap_counter(numbers: Floats) -> Floats:
         return numbers
     unwrapped = numbers + LAST_NUMBER * is_low
     return unwrapped if np.ptp(unwrapped) < np.ptp(numbers) else numbers
+
+
+def _unwrap_short_counter(numbers: Floats, time_s: Floats) -> Floats:
+    """The same for three digits. Both ends of their range may be on one card, so the turn must be within a flight."""
+    if not numbers.max() <= _LAST_SHORT_NUMBER:
+        return numbers
+    last = int(np.argmax(numbers))
+    is_later = time_s > time_s[last]
+    if not is_later.any() or time_s[is_later].min() - time_s[last] > LONGEST_PAUSE_S:
+        return numbers
+    skipped = numbers[is_later].min() + _LAST_SHORT_NUMBER - numbers[last] - 1
+    return numbers + _LAST_SHORT_NUMBER * is_later if skipped <= _MOST_SKIPPED else numbers
 
 
 def _find_centre(photo: PhotoRecord) -> Floats:

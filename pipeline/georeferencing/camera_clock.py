@@ -16,6 +16,7 @@ from itertools import pairwise
 
 import numpy as np
 
+from pipeline.engine.progress import pluralize
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.georeferencing._track_offset import fit_offset_to_track
@@ -45,8 +46,12 @@ _LEAST_SHARE = 0.5
 # that is years off, so more photos must match.
 ANY_ZONE_S = 15.0 * 3600.0
 _FAR_MATCHES = 8
-# Within a year, it was set. A wrong date is then as likely as a wrong log, unless this share of the events has photos.
-_YEAR_S, _WHOLE_SHARE = 365.0 * 86_400.0, 0.9
+_WHOLE_SHARE = 0.9
+# Such a clock starts on a first of January before the flight. A date that is neither there nor years off was set.
+_DAY_S = 86_400.0
+_PLAUSIBLE_S = 3.0 * 365.0 * _DAY_S
+# Position tags confirm a log within this distance, although they may be late.
+_CONFIRMING_M = 30.0
 # Log-odds of a photo within a log that has no events, as of one with an event; and of one with an exact time.
 COVERED_ODDS, _EXACT_ODDS = float(np.log(LOGGED_ODDS)), 10.0
 # Receivers log at least once per second. The rows of a slower table are those of photos, if nearly all fit.
@@ -70,6 +75,8 @@ _SAME_STAMP_NS = 1_000
 # Events with a larger sigma are no triggers.
 _ROUGH_EVENT_S = 0.2
 _CHECK_LOG = "check that the log is that of this flight"
+# Among many photos, the triggers of any flight find one each.
+_FEW_EVENTS = f"many photos between its events have none: {_CHECK_LOG}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +130,8 @@ class ClockMatch:
     score: float = 0.0  # log-odds against a log that has nothing to do with the photos
     is_ambiguous: bool = False  # whether the same events fit another offset too
     lag_sigma_s: Floats | float = 0.0  # (n,) of the shutter's constant delay after `log_ns`, which is not in `sigma_s`
+    is_guess: bool = False  # whether the offset rests on a clock that was set by hand, and on no measurement
+    hidden_s: float = 0.0  # sigma of a further part of the offset, which the flight cannot reveal
 
 
 def photo_times(records: Sequence[PhotoRecord]) -> PhotoTimes:
@@ -259,8 +268,8 @@ def _find_contradiction(photos: PhotoTimes, streams: LogStreams, match: ClockMat
         slack_s = ZONE_STEP_S / 2.0 if is_time_zone(photos, stated_s) else ROUGH_OFFSET_S
     if stated_s is not None and streams.clock is not None and abs(match.offset_s - stated_s) > slack_s:
         return (
-            f"ingest.clock_offset_s is {stated_s:+g} s, but the {match.method} give {match.offset_s:+.2f} s: remove it "
-            f"or --set ingest.clock_offset_s={match.offset_s:.1f}"
+            f"ingest.clock_offset_s is {stated_s:+g} s, but the {match.method} give {match.offset_s:+.2f} s. If this "
+            "is the log of this flight, remove the setting: --set ingest.clock_offset_s=auto"
         )
     apart_m = distances_to_tags(photos, streams, match)
     apart_m = apart_m[np.isfinite(apart_m)]
@@ -268,7 +277,21 @@ def _find_contradiction(photos: PhotoTimes, streams: LogStreams, match: ClockMat
     if median_m > _OTHER_FLIGHT_M:
         apart = f"{median_m / 1000.0:.0f} km" if median_m > 10_000.0 else f"{median_m:.0f} m"
         return f"the photo positions are {apart} from the log's positions at that time: is this the log of this flight?"
+    is_confirmed = stated_s is not None or (len(apart_m) > 0 and median_m < _CONFIRMING_M)
+    if not is_confirmed and streams.clock is not None and _is_other_day(photos, match.offset_s):
+        days = pluralize(round(abs(match.offset_s) / _DAY_S), "day")
+        return (
+            f"its events fit, but it is {days} from the photos, and any flight with this timer would fit. Give the log "
+            f"of this flight; or, if the camera's date is wrong: --set ingest.clock_offset_s={match.offset_s:.1f}"
+        )
     return ""
+
+
+def _is_other_day(photos: PhotoTimes, offset_s: float) -> bool:
+    """Whether a camera has a plausible date, which no time zone makes that of a log."""
+    shown = datetime.fromtimestamp(int(photos.time_ns[0]) / 1e9, UTC)
+    is_reset = offset_s > 0.0 and (shown.month, shown.day) == (1, 1)
+    return not photos.from_log and not is_reset and ANY_ZONE_S < abs(offset_s) < _PLAUSIBLE_S
 
 
 def distances_to_tags(photos: PhotoTimes, streams: LogStreams, match: ClockMatch) -> Floats:
@@ -424,7 +447,7 @@ def _match_by_events(
         return f"at best {best.matched} of {count} photos match an event of {events.stream}"
     far = streams.clock is not None and abs(best.offset_s + between_s) > ANY_ZONE_S
     if far and best.matched < max(_FAR_MATCHES, _LEAST_SHARE * min(count, len(event_s))):
-        days = abs(best.offset_s + between_s) / 86_400.0
+        days = abs(best.offset_s + between_s) / _DAY_S
         return f"the clocks of photos and log differ by at least {days:.0f} days: is this the log of this flight?"
 
     def describe(fit: EventMatches) -> ClockMatch:
@@ -459,22 +482,12 @@ def _match_by_events(
             # Most cards have the photos of all events; any part of them is about as likely as another.
             score=fit.score - 2.0 * np.log1p(len(event_s) - fit.matched),
             is_ambiguous=len(fits) > 1,
-            note=_doubt_date(fit.offset_s + between_s, fit.matched / len(event_s), of_photos) if far else "",
+            note=_FEW_EVENTS if far and of_photos < _WHOLE_SHARE else "",
             lag_sigma_s=np.where(np.where(has, logged.feedback[fit.event], feedback), 0.0, SHUTTER_LAG_SIGMA_S),
         )
         return _average_times(found, predicted_ns, tick_s, events.sigma_s) if are_rough else found
 
     return [describe(fit) for fit in fits if fit.matched]
-
-
-def _doubt_date(offset_s: float, of_events: float, of_photos: float) -> str:
-    """For an offset that no time zone explains; empty if these shares of matched events and photos are proof enough."""
-    # Among many photos, the triggers of any flight find one each.
-    if of_photos < _WHOLE_SHARE:
-        return "many photos between its events have none: check that the log is that of this flight"
-    if of_events >= _WHOLE_SHARE or abs(offset_s) > _YEAR_S:
-        return ""
-    return "its date would then be wrong, and many events have no photo: check that the log is that of this flight"
 
 
 def _average_times(match: ClockMatch, predicted_ns: Nanoseconds, tick_s: float, event_sigma_s: float) -> ClockMatch:
@@ -603,7 +616,10 @@ def _match_by_stated_offset(
         own_s = _TRUSTED_SIGMA_S
     sigma_s = float(np.sqrt(own_s**2 + streams.clock.sigma_s**2 + tick_s**2 / 12.0))
     method = method if stated_s is not None else f"times in the files ({photos.records[0].time_source})"
-    return _clock_match_from_offset(photos, streams, at_ns, sigma_s, method, offset_s, "" if header else doubt)
+    match = _clock_match_from_offset(photos, streams, at_ns, sigma_s, method, offset_s, "" if header else doubt)
+    # A computer that names its frames by Unix time gets that from a network or a receiver.
+    is_set_by_hand = not photos.from_log and photos.records[0].time_source != UNIX_NAME
+    return replace(match, is_guess=own_s == _TRUSTED_SIGMA_S and is_set_by_hand)
 
 
 def _doubt_unchecked_offset(

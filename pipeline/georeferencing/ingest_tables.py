@@ -138,6 +138,8 @@ def _tracks_table(records: Sequence[PhotoRecord], marks: Sequence[MarkFile], roo
             of_photo = {"source": relative_to(record.location, root), "stream": "photo", "what": "camera"}
             datum = best_height_datum(record)
             height_m = record.relative_m if datum == TAKEOFF else record.absolute_m
+            if record.ellipsoidal_m is not None:
+                height_m = record.ellipsoidal_m
             rows.append({**dict(pose), **of_photo, "time": record.time, "height_m": height_m, "height_datum": datum})
     for file in marks:
         of_file = {"source": relative_to(file.location, root), "stream": "mrk", "what": "camera"}

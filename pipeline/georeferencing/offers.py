@@ -184,7 +184,7 @@ def offer_track(streams: LogStreams, match: ClockMatch, time_source: str) -> Ite
     of_local_s = unknown.delay_sigma_s if unknown.is_uncertain else np.nan
     delay_s = np.hypot(shared_s, logged.delay_sigma_s if logged else of_local_s)
     own_m = np.hypot(poses.velocity_m_s * own_s[:, None], poses.interpolation_error_m)
-    shared_m = np.abs(poses.velocity_m_s) * np.fmax(delay_s, shared_s)[:, None]
+    shared_m = np.abs(poses.velocity_m_s) * np.hypot(np.fmax(delay_s, shared_s), match.hidden_s)[:, None]
     rate_deg_s = np.degrees(poses.angular_rate_rad_s)
     # The vehicle sways, so a late shutter turns each photo another way.
     swayed_deg = rate_deg_s * np.hypot(own_s, match.lag_sigma_s)[:, None]

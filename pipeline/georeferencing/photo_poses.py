@@ -20,11 +20,18 @@ from pipeline.georeferencing._clock_steps import (
     find_clock_step,
     predict_offset,
 )
-from pipeline.georeferencing._clock_tests import PairRays, can_test_clock, measure_pair_errors, refine_clock_offset
+from pipeline.georeferencing._clock_tests import (
+    PairRays,
+    can_test_clock,
+    hides_clock_error,
+    measure_pair_errors,
+    refine_clock_offset,
+)
 from pipeline.georeferencing._named_rows import find_rows
 from pipeline.georeferencing._sorties import Sortie, SortieRule, find_sorties, number_photos
-from pipeline.georeferencing._stale_tags import drop_stale_positions
+from pipeline.georeferencing._stale_tags import drop_first_fix, drop_positions_without_fix, drop_stale_positions
 from pipeline.georeferencing.camera_clock import (
+    ROUGH_OFFSET_S,
     STAMP_SIGMA_S,
     UTC_TIME_SOURCES,
     ClockEvidence,
@@ -64,6 +71,8 @@ _FEW_PHOTOS = 0.25
 _FAR_TAG = "its position tag is far from the log at its time, so it may be of another camera or flight"
 # An offset in whole seconds is right if the photos agree with it within one.
 _RIGHT_OFFSET_S = 1.0
+# Where they cannot show that, it has this sigma.
+_ROUGH_SIGMA_S = ROUGH_OFFSET_S / 3.0
 # A glitch spoils the photos within this time.
 _GLITCH_NS = 10_000_000_000
 
@@ -104,6 +113,7 @@ class GeoreferencedPhotos:
     # Photos whose matches would decide their times, and are missing. The result is only final without such photos.
     unmatched: list[PhotoTimes] = field(default_factory=list)
     sorties: Sequence[Sortie] = ()
+    _is_offset_spent: bool = False  # Whether events show that the user's offset is that of one of the clocks so far
     _counted: list[CountedEvent] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -192,10 +202,11 @@ class GeoreferencedPhotos:
         refused: list[str] = []
         ambiguity = ""
         known: ClockCandidate | None = None
+        given_s = None if self._is_offset_spent else self.clock_offset_s
         while waiting and logs:
             photos = self._times(waiting)
             # The user's offset does not apply to a video clock that counts from the start of the video, nor to marks.
-            stated_s = None if photos.from_marks or (photos.from_log and not photos.is_utc) else self.clock_offset_s
+            stated_s = None if photos.from_marks or (photos.from_log and not photos.is_utc) else given_s
             known_s = known.match.offset_s if known else None
             candidates, refused = self._find_candidates(photos, logs, stated_s, known_s)
             candidates = _drop_other_clocks(known, candidates)
@@ -207,12 +218,16 @@ class GeoreferencedPhotos:
             if best is None:
                 ambiguity = choice.reason
                 break
+            chosen = [self._test_offset(photos, one, stated_s) for one in choice.chosen]
+            if ambiguity := self._describe_guess(photos, chosen[0]):
+                break
+            self._is_offset_spent |= stated_s is not None and best.match.evidence is ClockEvidence.EVENTS
             doubts = [choice.reason] if choice.reason else []
             if known and not _keeps_clock(known, best):
                 differ = f"{best.log_name} disagrees with {known.log_name} ({known.match.offset_s:+.1f} s)"
                 doubts.append(f"{differ}: unless the clock was set between them, leave out the log of another flight")
             known = best if best.match.anchors and best.streams.clock else known
-            waiting = self._assign_flight(clock, photos, choice.chosen, doubts)
+            waiting = self._assign_flight(clock, photos, chosen, doubts)
             logs = [streams for streams in logs if all(streams is not one.streams for one in choice.chosen)]
         refused = [ambiguity] if ambiguity else refused
         is_spare = all(one.log.repeats_tags for one in self.logs) and all(one.position for one in group)
@@ -296,14 +311,32 @@ class GeoreferencedPhotos:
 
         return choose_clock(photos, candidates, logs, expected, measure)
 
-    def _test_offset(self, photos: PhotoTimes, streams: LogStreams, match: ClockMatch) -> ClockMatch:
+    def _test_offset(self, photos: PhotoTimes, one: ClockCandidate, stated_s: float | None) -> ClockCandidate:
         """The content of the photos corrects an offset that neither events nor positions confirm."""
-        stated_s = self.clock_offset_s
+        match = one.match
         if match.anchors or photos.from_log or not (stated_s is None or is_rough(photos, stated_s)):
-            return match
+            return one
+        streams = select_gimbal(one.streams, None)[0]
         corrected = self._correct_clock(photos, streams, match)
-        has_seconds = stated_s is not None and not is_time_zone(photos, stated_s)
-        return match if has_seconds and abs(corrected.offset_s - match.offset_s) <= _RIGHT_OFFSET_S else corrected
+        if stated_s is None or is_time_zone(photos, stated_s):
+            return replace(one, match=corrected)
+        if not corrected.anchors and hides_clock_error(streams, match):
+            return replace(one, match=replace(match, hidden_s=_ROUGH_SIGMA_S))
+        return one if abs(corrected.offset_s - match.offset_s) <= _RIGHT_OFFSET_S else replace(one, match=corrected)
+
+    def _describe_guess(self, photos: PhotoTimes, one: ClockCandidate) -> str:
+        """Why the time zone alone must not place these photos; or empty."""
+        has_tags = all(photo.position for photo in photos.records)
+        if has_tags or not one.match.is_guess or not hides_clock_error(one.streams, one.match):
+            return ""
+        untried = (
+            "" if self.matches is not None else "; a run also compares the content of the photos, which may decide"
+        )
+        return (
+            f"{one.log_name}: nothing shows the seconds of the camera's clock, and the flight goes one way, so each "
+            f"second would shift the map. Photograph a clock that shows UTC, and give the difference with decimals as "
+            f"ingest.clock_offset_s; it is near {one.match.offset_s:.1f}{untried}"
+        )
 
     def _correct_clock(self, photos: PhotoTimes, streams: LogStreams, match: ClockMatch) -> ClockMatch:
         if self.matches is None or not can_test_clock(streams, match):
@@ -329,7 +362,6 @@ class GeoreferencedPhotos:
             streams, doubt = select_gimbal(streams, match.events if np.any(match.event >= 0) else None)
             if doubt:
                 self.notes[doubt] = None
-            match = self._test_offset(photos, streams, match)
             if len(self.logs) > 1 + photos.from_log:
                 match = replace(match, method=f"{PurePosixPath(streams.log.name).name}: {match.method}")
             self.clocks.append(_clock_row(clock, streams, match))
@@ -403,8 +435,11 @@ def georeference(
 
     With `matches`, the content of the photos decides doubtful times. The result names the photos that these lack.
     """
+    records = drop_positions_without_fix(records)
     if any(streams.track and not streams.has_image_names for streams in logs):
         records = drop_stale_positions(records)
+    else:
+        records = drop_first_fix(records)
     by_location = {record.location: record for record in records}
     if clock_offset_s is not None and not any(record.time_source in UTC_TIME_SOURCES for record in records):
         # The camera and the app are in one time zone.

@@ -2,39 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 import numpy as np
-from scipy.spatial.transform import Rotation
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import OverruledPoses, require
 from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Map
-from pipeline.geometry._significance import BLUNDER_SIGMAS
+from pipeline.geometry._significance import BLUNDER_SIGMAS, SYSTEMATIC_SIGMAS
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import (
-    ENU_FROM_NED,
-    FRD_FROM_RDF,
-    gimbal_angles,
     gimbal_error_axes,
     rotation_from_vector,
-    vector_from_rotation,
 )
-from pipeline.georeferencing._logged_flight import PositionSource
-from pipeline.georeferencing.log_streams import Mount
+from pipeline.georeferencing._logged_flight import LoggedFlight, PositionSource
 from pipeline.orientation._log_support import LogRole, LogSupport
 from pipeline.orientation.model import Orientation
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.parts import has_pose, stack_poses
+from pipeline.orientation.placement import CARRIED_RAD
 from pipeline.orientation.pose_graph import MISPLACED_SIGMAS
 from pipeline.orientation.tie_points import intersect_links
 from pipeline.orientation.vertical import tilt_errors
 
 SOURCE = "matches between photos"
-# Quarter turns or a mount explain wrong attitudes if what they leave would not count as wrong.
+# Quarter turns explain wrong attitudes if what they leave would not count as wrong.
 _WRONG_RAD = np.radians(ALL_RULES.wrong_angle_deg)
 # One sigma of the attitude between neighbours, from the bending of a model with a slightly wrong lens.
 OWN_SIGMA_RAD = np.radians(0.5)
@@ -45,6 +40,9 @@ MODEL_SHARE = 0.003
 _MOST_MISFIT = 0.5
 # With the log of another flight, a tenth of the photos end further from it than this share of the scene's distance.
 _FAR_SHARE = 0.2
+# Positions that differ less are one old fix.
+_SAME_FIX_M = 0.001
+_OPEN_HEADING_RAD = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +87,58 @@ def check_positions(found: Orientation, source: PositionSource, options: Orienta
             hint="use the log of this flight, or none; if it is the right one, set the camera's clock: "
             "ingest.clock_offset_s",
         )
+
+
+def describe_unused_positions(log: LoggedFlight, support: LogSupport) -> str:
+    """Why the logged positions do not place the map; empty if they do, or if there are none."""
+    count = sum(frame.usable and frame.has_position for frame in log.frames)
+    if not count or support.role is not LogRole.UNUSED:
+        return ""
+    why = "they are too few, too close together or too noisy to give the map a size"
+    if support.is_contradicted:
+        why = "the photos move otherwise. The positions are wrong, or the scene repeats and the matches are false"
+    return f"the logged positions of {pluralize(count, 'photo')} are not used: {why}"
+
+
+def check_positions_used(log: LoggedFlight, found: Orientation, options: OrientationOptions) -> None:
+    """Raises an error if the map would have no place although the photos have positions."""
+    why = describe_unused_positions(log, LogSupport.of(found, options)) or _describe_open_heading(found)
+    if not why or _is_small_object(found):
+        return
+    hint = "to map the photos without a place and a unit: --set ingest.use_positions=false"
+    if log.position_source is PositionSource.TIMED_LOG:
+        hint = f"check that the log is that of this flight, and set the camera's clock: ingest.clock_offset_s; {hint}"
+    raise MissingInformationError(
+        "E-ORIENT-03",
+        "the positions of the photos cannot place the map",
+        found=why,
+        expected="the positions at which the photos were taken, or control points",
+        hint=hint,
+    )
+
+
+def _describe_open_heading(found: Orientation) -> str:
+    """Why photos without a position could lie anywhere around those of a vertical climb; or empty."""
+    flight = found.flight
+    placed = [name for name in flight.first_poses if np.isfinite(flight.logged_poses[name].centre).all()]
+    if not placed or not found.has_unit or found.covariances[placed[0]][2, 2] < _OPEN_HEADING_RAD**2:
+        return ""
+    logged = flight.logged_poses[placed[0]]
+    apart_m = np.linalg.norm((stack_poses(flight.first_poses).centre - logged.centre)[:, :2], axis=1)
+    if len(placed) == len(apart_m) or apart_m.max() < BLUNDER_SIGMAS * logged.common.position_m[0]:
+        return ""
+    return f"only {pluralize(len(placed), 'photo')} above one spot have positions, and nothing shows where north is"
+
+
+def _is_small_object(found: Orientation) -> bool:
+    """Whether a phone was carried within the error of its receiver. Its positions then say nothing about the map."""
+    flight = found.flight
+    placed = {name: pose for name, pose in flight.logged_poses.items() if np.isfinite(pose.centre).all()}
+    is_plain = all(flight.photo_tags[name].has_plain_gnss for name in placed)
+    looks_ahead = np.median(stack_poses(flight.first_poses).rotation[:, 2, 2]) > -np.sin(CARRIED_RAD)
+    spread_m = np.linalg.norm(stack_poses(placed).centre.std(axis=0))
+    error_m = np.median([pose.common.position_m[0] for pose in placed.values()])
+    return bool(is_plain and looks_ahead and _SAME_FIX_M < spread_m < SYSTEMATIC_SIGMAS * error_m)
 
 
 def judge_log(found: Orientation, options: OrientationOptions = ALL_RULES) -> dict[str, LogVerdict]:
@@ -176,17 +226,3 @@ def warn_of_accurate_poses(found: Orientation, verdicts: Mapping[str, LogVerdict
             f"are replaced: the rays of their matches miss each other by {before:.2g} deg, and by {after:.2g} deg "
             "with the poses from the photos"
         )
-
-
-def suggest_mount(verdicts: Sequence[LogVerdict], mount: Mount) -> str:
-    """The setting for the mount that the photos show; empty unless the stated one explains the wrong attitudes."""
-    offsets = np.array([one.logged_from_true for one in verdicts if one.yaw and np.isfinite(one.off_deg)])
-    if mount.body_from_sensor is None or 2 * len(offsets) <= len(verdicts):
-        return ""
-    mean = Rotation.from_matrix(offsets).mean().as_matrix()
-    if np.median(np.linalg.norm(vector_from_rotation(mean.T @ offsets), axis=1)) > _WRONG_RAD:
-        return ""
-    true_mount = ENU_FROM_NED @ mount.body_from_sensor @ FRD_FROM_RDF @ mean
-    yaw, pitch, roll = np.round(np.degrees(gimbal_angles(true_mount))).astype(int).tolist()
-    lever = ", ".join(f"{value:g}" for value in mount.lever_arm_m)
-    return f"--set 'ingest.mount={{yaw_deg={yaw}, pitch_deg={pitch}, roll_deg={roll}, lever_arm_m=[{lever}]}}'"

@@ -11,7 +11,7 @@ from pipeline.engine.work import Map
 from pipeline.flight import Flight
 from pipeline.geometry._significance import BLUNDER_SIGMAS
 from pipeline.geometry.rotations import vector_from_rotation
-from pipeline.orientation.links import Link, pixel_size
+from pipeline.orientation.links import Link, pixel_size, unit_vectors
 from pipeline.orientation.parts import has_pose, stack_poses
 from pipeline.orientation.reconstruction import SIGMA_PX
 from pipeline.orientation.rotation_averaging import LINK_SIGMA_RAD
@@ -24,6 +24,7 @@ from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 _NEARLY_ALL = 0.8
 # Two sigmas of a compass.
 _HEADING_RAD = np.radians(5.0)
+_EPIPOLE_RAD = 1.5 * _HEADING_RAD
 
 
 def _is_complete(log: Flight) -> bool:
@@ -57,9 +58,18 @@ def find_confirming_links(links: Sequence[Link], log: Flight, limit_rad: float, 
 
 
 def contradicts_heading(wide: Sequence[Link], log: Flight, limit_rad: float) -> bool:
-    """Whether links miss the log by more than the limit, and than a usual error of the heading explains."""
-    found = intersect_links(wide, log)
-    return 2 * sum(one.error_rad > max(limit_rad, _HEADING_RAD * abs(one.link.spread)) for one in found) > len(found)
+    """Whether links miss the log by more than the limit, and than a usual error of the heading explains.
+
+    A camera that is turned towards its baseline hardly makes the rays miss, but it moves the epipole.
+    """
+    poses = list(log.logged_poses.values())
+    n_wrong = 0
+    for one in intersect_links(wide, log):
+        ref, src = poses[one.link.ref], poses[one.link.src]
+        epipole = unit_vectors((src.centre - ref.centre) @ ref.rotation)
+        is_moved = all(epipole @ link.direction < np.cos(_EPIPOLE_RAD) for link in (one.link, one.link.twin) if link)
+        n_wrong += is_moved or one.error_rad > max(limit_rad, _HEADING_RAD * abs(one.link.spread))
+    return 2 * n_wrong > len(wide)
 
 
 def contradicts_attitudes(model: Flight) -> bool:

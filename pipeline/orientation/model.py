@@ -116,11 +116,11 @@ def _complete_model(graph: ViewGraph, start: Reconstruction, log: Flight) -> Ori
     # 4 to 8: matching, resection, triangulation, bundle adjustment and filters.
     model = _grow_model(graph, start)
     # 9: absolute orientation.
-    result = _place_model(graph.context, model, options)
+    result = place_model(graph.context, model, options)
     if result.loose and model.noise_m:
         # Positions that wander slowly fit each link. Only the whole model shows that they cannot hold it.
         model = _grow_model(graph, _adjust(graph, replace(model, noise_m={})))
-        result = _place_model(graph.context, model, options)
+        result = place_model(graph.context, model, options)
     # 10: check of the log.
     if contradicts_attitudes(result.flight) and (explained := find_explained_links(model.links, log, model.run)):
         result = replace(_keep_log(log, explained), is_repeated=model.is_repeated, is_log_kept=True)
@@ -186,10 +186,10 @@ def fit_model(
 ) -> Orientation:
     """First poses, lenses and tie points from these links alone: one start, one adjustment, and the placement."""
     graph = replace(ViewGraph.of(context, log, options), links={link.pair: link for link in links})
-    return _place_model(context, make_start(graph, log), options)
+    return place_model(context, make_start(graph, log), options)
 
 
-def _place_model(context: Work, model: Reconstruction, options: OrientationOptions) -> Orientation:
+def place_model(context: Work, model: Reconstruction, options: OrientationOptions) -> Orientation:
     """The absolute orientation of the parts, and their tie points."""
     log, names = model.log, model.names
     why = select(model.undetermined, (name for k, name in enumerate(names) if k not in model.poses))

@@ -10,7 +10,6 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.facts import ModelPlacement, PlacedBy
-from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
 from pipeline.flight import REPLACED, FirstPose, camera_pose_row
 from pipeline.geodesy.enu import LOCAL_WORLD
@@ -23,7 +22,12 @@ from pipeline.orientation._lens_revision import OrientedFlight
 from pipeline.orientation._log_support import LogRole
 from pipeline.orientation._surveyed_model import SurveyedModel
 from pipeline.orientation.lens_checks import describe_surprising_heights
-from pipeline.orientation.log_checks import LogVerdict, find_overruled, warn_of_accurate_poses
+from pipeline.orientation.log_checks import (
+    LogVerdict,
+    describe_unused_positions,
+    find_overruled,
+    warn_of_accurate_poses,
+)
 from pipeline.orientation.model import Orientation
 from pipeline.orientation.reconstruction import list_ties
 from pipeline.orientation.scene_distance import combine_pairs
@@ -124,13 +128,8 @@ def _warn_of_positions(model: OrientedFlight) -> Iterator[str]:
             "the scene repeats, as an orchard or a solar park does, and most matches were some rows off. The photos "
             "were matched again near their logged poses"
         )
-    count = sum(frame.usable and frame.has_position for frame in model.log.frames)
-    if not count or support.role is not LogRole.UNUSED:
-        return
-    why = "they are too few, too close together or too noisy to give the map a size"
-    if support.is_contradicted:
-        why = "the photos move otherwise. The tags are wrong, or the scene repeats and the matches are false"
-    yield f"the logged positions of {pluralize(count, 'photo')} are not used: {why}"
+    if why := describe_unused_positions(model.log, support):
+        yield why
 
 
 def _tabulate_poses(found: Orientation, verdicts: Mapping[str, LogVerdict]) -> pa.Table:

@@ -53,7 +53,7 @@ class PlacedParts:
 
 
 @dataclass(frozen=True, slots=True)
-class _Part:
+class Part:
     """Connected photos."""
 
     rows: Ints  # (n,) their indices in the flight
@@ -72,7 +72,7 @@ def fit_parts(
     fitting: list[Link] = []
     contradicting = 0
     sigma_m = find_position_sigma(log)
-    waiting = deque(_split(log, links))
+    waiting = deque(split_flight(log, links))
     while waiting:
         part = waiting.popleft()
         if not any(link.spread > LEAST_SPREAD for link in part.links):
@@ -95,7 +95,9 @@ def fit_parts(
         fitting += compress(in_flight, found.fitting)
         if len(posed):
             # Photos whose joint is not rigid form parts of their own.
-            waiting += _split(log, list(compress(in_flight, ~np.isin(ends[:, 0], posed) & ~np.isin(ends[:, 1], posed))))
+            waiting += split_flight(
+                log, list(compress(in_flight, ~np.isin(ends[:, 0], posed) & ~np.isin(ends[:, 1], posed)))
+            )
         for k in posed.tolist():
             name, replaced = part.names[k], (True, True, bool(found.misplaced[k]))
             pose = found.poses.rotation[k], found.poses.centre[k], log.cameras[name], found.distance_m
@@ -111,7 +113,7 @@ def place_parts(
 
     With the `cache` of the images, vertical edges help to level the parts.
     """
-    parts = sorted(_split(model, links), key=lambda part: -len(part.rows))
+    parts = sorted(split_flight(model, links), key=lambda part: -len(part.rows))
     first = [select(model.first_poses, part.names) for part in parts]
     sigma_m = find_position_sigma(model)
     fits = []
@@ -138,7 +140,7 @@ def place_parts(
     return PlacedParts(select(poses, model.logged_poses), covariances, undetermined, next(iter(loose), None))
 
 
-def _add_vertical_edges(model: Flight, part: _Part, fit: PlacementFit, cache: Path) -> VerticalPriors | None:
+def _add_vertical_edges(model: Flight, part: Part, fit: PlacementFit, cache: Path) -> VerticalPriors | None:
     """The priors of a part with its vanishing point; None if it needs none, or has none."""
     poses = select(model.first_poses, part.names)
     clues = VerticalClues.of(stack_poses(poses), part.logged.rotation, part.links, part.priors)
@@ -157,7 +159,7 @@ def _is_loose(poses: Mapping[str, FirstPose], fit: PlacementFit, options: Orient
     return bool(np.isinf(fit.scale_sigma) or fit.is_tilt_open or not is_held or fit.noise_m.max() > limit_m)
 
 
-def _place_freely(first: Mapping[str, FirstPose], part: _Part) -> PlacementFit:
+def _place_freely(first: Mapping[str, FirstPose], part: Part) -> PlacementFit:
     """The placement without a unit: the middle of the cameras is one distance of the scene above the origin."""
     levelled = place_poses(poses := stack_poses(first), part.logged, part.links, None, part.priors)
     scale = FREE_DISTANCE / float(np.median([pose.distance_m for pose in first.values()]))
@@ -189,13 +191,14 @@ def find_position_sigma(log: Flight) -> float:
     return float(np.median(sigmas_m))
 
 
-def _split(log: Flight, links: Sequence[Link]) -> Iterator[_Part]:
+def split_flight(log: Flight, links: Sequence[Link]) -> Iterator[Part]:
+    """The parts that these links connect."""
     names, logged = list(log.logged_poses), stack_poses(log.logged_poses)
     for rows, some in split_parts(links, len(names)):
         ends = np.searchsorted(rows, link_ends(some)).tolist()
         local = [replace(link, ref=ref, src=src) for link, (ref, src) in zip(some, ends, strict=True)]
         own = [names[k] for k in rows]
-        yield _Part(rows, own, local, CameraPose(logged.rotation[rows], logged.centre[rows]), _read_priors(log, own))
+        yield Part(rows, own, local, CameraPose(logged.rotation[rows], logged.centre[rows]), _read_priors(log, own))
 
 
 def _read_priors(log: Flight, names: Sequence[str]) -> VerticalPriors:

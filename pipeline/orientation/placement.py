@@ -21,12 +21,13 @@ _INDEPENDENT = 4.0
 # Sigma of a compass, rad, and the largest cost of one that is wrong.
 _COMPASS_RAD, _COMPASS_COST = np.radians(10.0), 4.0
 # A camera that looks less than this angle below the horizon, and has only a plain receiver, is carried near the ground.
-_CARRIED_RAD = np.radians(35.0)
+CARRIED_RAD = np.radians(35.0)
 # Walls and trees reflect signals there. Positions then drift by their whole sigma, and heights by this one, m.
 _CARRIED_HEIGHT_M = 10.0
 # Such heights cannot hold a model if they leave its tilt open by more than this angle.
 _OPEN_TILT_RAD = np.radians(DEFAULT_OPTIONS.open_tilt_deg)
 _ROUNDS = 4
+_ROLLS_RAD = np.radians(np.arange(0.0, 360.0, 10.0))
 # Information that keeps the sigmas of what is open finite.
 _FLOOR = 1e-2
 _UP = np.array([0.0, 0.0, 1.0])
@@ -96,7 +97,7 @@ def fit_placement(
     ups = [up, clues.without_edges().likeliest()] if clues.priors.edges else [up]
     clues = clues.with_level_images(ups[-1])
     sigma_m, drift_m = np.full(3, least_m), 0.0
-    if (stated_m := clues.priors.receiver_sigma_m) is not None and clues.looks_ahead(up, _CARRIED_RAD):
+    if (stated_m := clues.priors.receiver_sigma_m) is not None and clues.looks_ahead(up, CARRIED_RAD):
         drift_m = _CARRIED_HEIGHT_M
         sigma_m = np.maximum(stated_m, (least_m, least_m, drift_m))
     problem = _Problem(
@@ -106,11 +107,13 @@ def fit_placement(
         return problem.level(best_rotation(up[None], _UP[None]))
     ours, theirs = (some - np.median(some, axis=0) for some in (problem.points, problem.positions_m))
     # After a long hover, the few photos that give the scale are far from the others, but in the model too.
-    usual = ~_lie_far_out(theirs) | _lie_far_out(ours)
+    # The limit is lower there, or noise would decide on those that are near it.
+    usual = ~_lie_far_out(theirs, BLUNDER_SIGMAS) | _lie_far_out(ours, BLUNDER_SIGMAS / 2.0)
     ours, theirs = (some[usual] - some[usual].mean(axis=0) for some in (ours, theirs))
     # The clues may be wrong, and positions on a line or with much noise may suggest any tilt. So each is a start.
     weight = 10.0 * np.linalg.norm(ours) * np.linalg.norm(theirs)
     starts = [best_rotation(ours, theirs)]
+    starts += problem.roll_about_line(starts[0], np.linalg.svd(theirs, full_matrices=False)[2][0])
     starts += [best_rotation(np.vstack([ours, one]), np.vstack([theirs, weight * _UP])) for one in ups]
     scale = float(np.linalg.norm(theirs) / (np.linalg.norm(ours) + 1e-12))
     _, fit = min((problem.solve(scale, rotation, usual) for rotation in starts), key=lambda found: found[0])
@@ -118,10 +121,10 @@ def fit_placement(
     return replace(fit, is_tilt_open=bool(drift_m > _OPEN_TILT_RAD * spread_m))
 
 
-def _lie_far_out(centred: Floats) -> Bools:
-    """(n,) which points (n, 3) are much further from the origin than most."""
+def _lie_far_out(centred: Floats, factor: float) -> Bools:
+    """(n,) which points (n, 3) are further from the origin than most, by this factor."""
     distance = np.linalg.norm(centred, axis=1)
-    return np.asarray(distance > BLUNDER_SIGMAS * np.quantile(distance, 0.75, method="lower"))
+    return np.asarray(distance > factor * np.quantile(distance, 0.75, method="lower"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,10 +148,19 @@ class _Problem:
         # An open heading would leak into the tilt.
         covariance = np.diag([0.0, 0.0, _invert(jacobian)[2, 2]])
         covariance[:2, :2] = _invert(jacobian[:, :2])
-        if self.clues.looks_ahead(placed.rotation[2], _CARRIED_RAD):
+        if self.clues.looks_ahead(placed.rotation[2], CARRIED_RAD):
             # Near the ground, the clues often contradict each other.
             covariance[:2, :2] = self.clues.measure_sigma(placed.rotation[2]) ** 2 * np.eye(2)
         return PlacementFit(placed, covariance, np.inf, np.zeros(3))
+
+    def roll_about_line(self, rotation: Floats, line: Floats) -> list[Floats]:
+        """The rotation with that roll about a direction in ENU which suits the clues best; none if it has that.
+
+        Positions on a line leave this roll open, and the clues have several minima in it.
+        """
+        rolled = rotation_from_vector(np.outer(_ROLLS_RAD, line)) @ rotation
+        best = int(np.argmin([np.sum(self._clue_residuals(one) ** 2) for one in rolled]))
+        return [rolled[best]] if best else []
 
     def solve(self, scale: float, rotation: Floats, usual: Bools) -> tuple[float, PlacementFit]:
         """The nearest placement, after its cost. Each round finds the mistakes and the noise of the positions anew."""

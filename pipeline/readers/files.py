@@ -23,7 +23,7 @@ import yaml
 from pipeline.engine.digests import common_folder
 from pipeline.engine.errors import InputError, ResourceError
 from pipeline.engine.extras import missing_package_error
-from pipeline.engine.progress import pluralize
+from pipeline.engine.progress import list_first, pluralize
 from pipeline.engine.storage import call_storage, find_filesystem, is_missing, open_file
 from pipeline.readers._folder_walk import EntryKind, is_hidden, walk_folder, without_doubles
 from pipeline.readers.mask_names import MASK_SUFFIXES, is_mask, select_masks
@@ -33,6 +33,8 @@ MARK_SUFFIXES = (".mrk",)
 RAW_SUFFIXES = (".dng", ".arw", ".cr2", ".cr3", ".nef", ".raf", ".rw2", ".orf", ".iiq", ".3fr", ".gpr", ".pef")
 OTHER_PHOTO_SUFFIXES = (*RAW_SUFFIXES, ".heic", ".heif", ".avif", ".webp", ".bmp", ".jp2", ".jxl")
 CONVERT_PHOTOS = "convert the photos to JPEG or TIFF, and keep their tags (EXIF and XMP)"
+ARCHIVE_SUFFIXES = (".zip", ".7z", ".rar", ".tar", ".tgz", ".gz", ".bz2", ".xz")
+_MOST_KINDS = 5
 _GLOB_CHARACTERS = "*?["
 
 
@@ -107,8 +109,8 @@ def find_images(photos: str | Sequence[str]) -> list[str]:
         others = describe_other_photos(named)
         raise InputError(
             "E-PHOTOS-01", "no photos", where=", ".join(named) or "ingest.photos",
-            found=others or "no files with the suffix " + ", ".join(IMAGE_SUFFIXES),
-            expected="a folder, a pattern such as photos/*.jpg, or a list of photos",
+            found=others or describe_other_files(named),
+            expected=f"photos ({', '.join(IMAGE_SUFFIXES)}): a folder, a pattern such as photos/*.jpg, or a list",
             hint=CONVERT_PHOTOS if others else "check ingest.photos (--photos DIR)",
         )  # fmt: skip
     return found
@@ -120,6 +122,15 @@ def describe_other_photos(names: Sequence[str]) -> str:
     formats = Counter(file.rpartition(".")[2].upper() for file in files if file.lower().endswith(OTHER_PHOTO_SUFFIXES))
     counted = ", ".join(pluralize(count, f"{kind} file") for kind, count in sorted(formats.items()))
     return f"only photos in a format that is not read: {counted}" if formats else ""
+
+
+def describe_other_files(names: Sequence[str]) -> str:
+    """What a search has found in these places and set aside, as a phrase."""
+    files = [file.lower() for name in names for file in find_files(name, ("",))]
+    kinds = Counter(PurePosixPath(file).suffix or "plain" for file in files)
+    counted = list_first([pluralize(count, f"{kind} file") for kind, count in kinds.most_common()], _MOST_KINDS)
+    is_packed = any(file.endswith(ARCHIVE_SUFFIXES) for file in files)
+    return f"only {counted}{'; archives are not read, so unpack them' * is_packed}" if files else "no files"
 
 
 def name_sidecars(photo: str) -> list[str]:
@@ -505,8 +516,8 @@ def _find_each(names: Sequence[str], suffixes: Sequence[str], code: str, message
     for name in names:
         hits = find_files(name, suffixes)
         if not hits:
-            expected = ", ".join(suffixes)
-            raise InputError(code, message, where=name, found="no file of a known type", expected=expected, hint=hint)
+            others = describe_other_files([name])
+            raise InputError(code, message, where=name, found=others, expected=", ".join(suffixes), hint=hint)
         found.update(hits)
     return found
 
@@ -561,6 +572,7 @@ def find_tiles(tiles: str | Sequence[str]) -> tuple[Path, ...]:
         if not matches:
             raise InputError(
                 "E-LIDAR-01", "no LiDAR tiles found", where=text,
+                found=describe_other_files([text]) if path.is_dir() else "",
                 expected="a .las or .laz file, a raster of heights, a folder, or a pattern such as tiles/*.laz",
                 hint="check score.lidar; in a workflow file, paths start at the folder of that file",
             )  # fmt: skip

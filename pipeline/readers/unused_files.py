@@ -17,6 +17,7 @@ from pipeline.engine.progress import pluralize
 from pipeline.engine.text_encodings import decode_text
 from pipeline.readers._folder_walk import EntryKind, walk_folder
 from pipeline.readers.files import (
+    ARCHIVE_SUFFIXES,
     BAG_SUFFIXES,
     IMAGE_SUFFIXES,
     LOG_SUFFIXES,
@@ -38,7 +39,6 @@ from pipeline.readers.table_kinds import TEXT_SUFFIXES, TableKind, find_table_ki
 
 _SIDECARS = (".xmp", ".lrf", ".lrv", ".thm", ".scr", ".aae", ".aux.xml", ".ovr")
 _RAW_GNSS = re.compile(r"(\.(obs|nav|rtk|rtb|ubx|sbf|\d\d[onp])|(ppkraw|eventlog)\.bin)$")
-_ARCHIVES = (".zip", ".7z", ".rar", ".tar", ".tgz", ".gz", ".bz2", ".xz")
 _OTHER_CLOUDS = (".zlas", ".e57", ".ply", ".pcd", ".pts", ".ptx")
 # Of each reason; a card may have thousands of raw files.
 _MOST_NAMES = 100
@@ -192,22 +192,24 @@ def _find_tile_reason(location: str, used_names: Collection[str]) -> Reason:
     name = location.lower()
     if name.endswith(RASTER_SUFFIXES):
         return Reason.RASTER
-    if not name.endswith((*_ARCHIVES, *_OTHER_CLOUDS)):
+    if not name.endswith((*ARCHIVE_SUFFIXES, *_OTHER_CLOUDS)):
         return Reason.UNKNOWN
     inside = [location]
     if name.endswith(".zip") and not is_url(location):
         with suppress(OSError, ValueError, NotImplementedError, zipfile.BadZipFile), zipfile.ZipFile(location) as file:
             tiles = [one for one in file.namelist() if one.lower().endswith(TILE_SUFFIXES)]
-            inside = tiles or [one for one in file.namelist() if one.lower().endswith((*RASTER_SUFFIXES, *_ARCHIVES))]
+            inside = tiles or [
+                one for one in file.namelist() if one.lower().endswith((*RASTER_SUFFIXES, *ARCHIVE_SUFFIXES))
+            ]
     if all(_bare_name(one) in used_names for one in inside):
         return Reason.COPY if inside else Reason.UNKNOWN
-    return Reason.ARCHIVE if name.endswith(_ARCHIVES) else Reason.CLOUD_FORMAT
+    return Reason.ARCHIVE if name.endswith(ARCHIVE_SUFFIXES) else Reason.CLOUD_FORMAT
 
 
 def _bare_name(location: str) -> str:
     """The name of a file without its folder and the suffixes of tiles and archives."""
     name = PurePosixPath(location.replace(os.sep, "/")).name.lower()
-    while name.endswith((*TILE_SUFFIXES, *RASTER_SUFFIXES, *_ARCHIVES, *_OTHER_CLOUDS)):
+    while name.endswith((*TILE_SUFFIXES, *RASTER_SUFFIXES, *ARCHIVE_SUFFIXES, *_OTHER_CLOUDS)):
         name = name.rpartition(".")[0]
     return name
 

@@ -16,9 +16,11 @@ from pipeline.georeferencing.ingest_tables import IngestTables, clock_row, selec
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos
 from pipeline.orientation._band_choice import describe_failed_band, find_spare_band, is_clearly_better, rate_orientation
 from pipeline.orientation._frame_corrections import LogChanges, compare_with_log
+from pipeline.orientation._height_steps import find_height_steps, level_sorties
 from pipeline.orientation._lens_changes import widen_focal_sigmas
 from pipeline.orientation._lens_revision import LENS_ROUNDS, OrientedFlight, reconstruct, revise_lenses
-from pipeline.orientation.log_checks import check_positions
+from pipeline.orientation._stated_mount import check_mount
+from pipeline.orientation.log_checks import check_positions, check_positions_used
 from pipeline.orientation.oriented_tables import OrientedTables, tabulate_orientation
 from pipeline.readers.files import find_logs
 from pipeline.steps._bag_rigs import SweepSettings, check_up_axes, estimate_mounts, keep_rigs, write_sweep_plans
@@ -48,8 +50,12 @@ def ingest_flight(inputs: IngestInputs, options: IngestOptions, folders: IngestF
     log = georeference_flight(IngestJob(inputs, options, folders, work, recordings))
     model = _reconstruct(log)
     log, model = _try_spare_band(log, model)
+    log, model = _correct_mount(log, model)
+    log, model = _level_heights(log, model)
     log, model = _calibrate_boresights(log, model)
     absolute = _orient_absolutely(model, log)
+    if absolute is None:
+        check_positions_used(model.log, model.found, model.options)
     changes = compare_with_log(model)
     return _tabulate(log, model, absolute, changes)
 
@@ -84,6 +90,27 @@ def _try_spare_band(log: GeoreferencedFlight, model: OrientedFlight) -> tuple[Ge
 
 def _rate(model: OrientedFlight, n_exposures: int) -> float:
     return rate_orientation(model.log_support.role, len(model.found.flight.first_poses), n_exposures)
+
+
+def _correct_mount(log: GeoreferencedFlight, model: OrientedFlight) -> tuple[GeoreferencedFlight, OrientedFlight]:
+    """If the photos contradict the stated mount, they are oriented again without that error."""
+    job = log.job
+    if not job.recordings.logs or not (check := check_mount(model, job.options.mount)):
+        return log, model
+    if check.n_wrong:
+        job.work.warn(check.describe())
+    log = replace(log, flight=check.apply(log.flight))
+    return log, _reconstruct(log)
+
+
+def _level_heights(log: GeoreferencedFlight, model: OrientedFlight) -> tuple[GeoreferencedFlight, OrientedFlight]:
+    """If the heights of sorties have different zeros, the photos are oriented again with one."""
+    if not (steps := find_height_steps(model)):
+        return log, model
+    for step in steps.values():
+        log.job.work.warn(step.describe())
+    log = replace(log, flight=level_sorties(log.flight, steps))
+    return log, _reconstruct(log)
 
 
 def _calibrate_boresights(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from glob import escape
 from operator import itemgetter
@@ -14,7 +14,7 @@ from pipeline.engine.errors import EpiTransferError, InputError
 from pipeline.engine.progress import list_first
 from pipeline.readers._folder_walk import EntryKind, walk_folder, without_doubles
 from pipeline.readers._image_kinds import ImageKind, find_image_kind
-from pipeline.readers._side_files import DRAWING_SUFFIXES
+from pipeline.readers._side_files import DRAWING_SUFFIXES, describe_calibration
 from pipeline.readers.files import (
     BAG_SUFFIXES,
     CONVERT_PHOTOS,
@@ -24,6 +24,7 @@ from pipeline.readers.files import (
     TILE_SUFFIXES,
     VIDEO_SUFFIXES,
     ImageNames,
+    describe_other_files,
     describe_other_photos,
     find_files,
     find_sidecars,
@@ -37,6 +38,7 @@ from pipeline.readers.photos.calibration_files import parse_kalibr_cameras
 from pipeline.readers.photos.camera_intrinsics import read_calibration
 from pipeline.readers.photos.photo_records import read_photo
 from pipeline.readers.text.control_points import load_control_points
+from pipeline.readers.text.outlines import read_outlines
 from pipeline.readers.unused_files import Reason, find_reason
 
 SOURCE_KEYS = ("photos", "videos", "bags")
@@ -100,17 +102,28 @@ def _describe_unused(
 ) -> list[str]:
     """`where` says into which file a setting goes."""
     if not named.keys() & SOURCE_KEYS:
-        others = describe_other_photos([str(folder)]) if folder.is_dir() else ""
-        raise InputError(
-            "E-INIT-02", "the folder has no photos, no bag with images, and no video", where=str(folder), found=others,
-            hint=CONVERT_PHOTOS if others else "copy the files of the flight into it",
-        )  # fmt: skip
+        raise _no_images_error(folder, unused)
     notes = []
     for kind, paths in filter(itemgetter(1), unused.items()):
         heading = f"not in the workflow{f', as {kind}' if kind else ''}: {list_first(paths, _MOST_NAMED)}"
         advice = [_advise(folder, path, kind, named, where) for path in paths[:_MOST_NAMED]]
         notes.append("\n  ".join([heading, *filter(None, advice)]))
     return notes
+
+
+def _no_images_error(folder: Path, unused: Mapping[str, list[Path]]) -> InputError:
+    photos = describe_other_photos([str(folder)]) if folder.is_dir() else ""
+    found = [photos or describe_other_files([str(folder)])] if folder.is_dir() else []
+    found += [f"set aside as {kind}: {list_first(paths, _MOST_NAMED)}" for kind, paths in unused.items() if kind]
+    if pictures := [path for path in unused.get(_OTHER, ()) if path.name.lower().endswith(IMAGE_SUFFIXES)]:
+        found.append(f"set aside as maps, or as alone in their folders: {list_first(pictures, _MOST_NAMED)}")
+    return InputError(
+        "E-INIT-02",
+        "the folder has no photos, no bag with images, and no video",
+        where=str(folder),
+        found="; ".join(found),
+        hint=CONVERT_PHOTOS if photos else "copy the files of the flight into it",
+    )
 
 
 def _advise(folder: Path, path: Path, kind: str, named: Mapping[str, list[str]], where: str) -> str:
@@ -123,12 +136,29 @@ def _advise(folder: Path, path: Path, kind: str, named: Mapping[str, list[str]],
         setting = "score", "lidar"
     elif path.name.lower().endswith(DRAWING_SUFFIXES):
         setting = "export", "area"
+    if setting and not _is_readable(folder / path, setting[1]):
+        return ""
     if setting is None:
         return f"{path.as_posix()}: {reason}" if reason in _WITH_ADVICE else ""
     section, key = setting
     names = [*([] if key in _SINGLE_FILES else named.get(key, [])), path.as_posix()]
     value = json.dumps(names if names[1:] else names[0], ensure_ascii=False)
     return f"to use {path.as_posix()},{where} under [{section}]: {key} = {value}"
+
+
+def _is_readable(path: Path, key: str) -> bool:
+    """Whether the reader of a setting takes a file. A flight plan, for example, is a drawing without an area."""
+    readers: dict[str, Callable[[str], object]] = {
+        "area": lambda location: read_outlines(Path(location)),
+        "camera": describe_calibration,
+        "control_points": load_control_points,
+    }
+    try:
+        if key in readers:
+            readers[key](str(path))
+    except EpiTransferError:
+        return False
+    return True
 
 
 def find_inputs(folder: Path) -> tuple[dict[str, list[str]], dict[str, list[Path]]]:

@@ -58,7 +58,7 @@ def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        32,
+        33,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION, "tie_matches"),
@@ -91,7 +91,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        38,
+        39,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -114,7 +114,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        33,
+        34,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features", "further_depths"),

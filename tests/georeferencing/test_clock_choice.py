@@ -13,6 +13,7 @@ from PIL import Image
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Floats
+from pipeline.georeferencing.camera_clock import find_clock_matches, photo_times
 from pipeline.georeferencing.ingest import read_all_lenses
 from pipeline.georeferencing.log_streams import select_streams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, georeference, list_locations
@@ -220,8 +221,9 @@ class TestPosesAtThePhotos:
 
     @pytest.mark.parametrize(("source", "digits"), [("exif+offset", 1), (UNIX_NAME, 0)])
     def test_a_coarse_clock_meets_a_regular_track_by_chance(self, source: str, digits: int) -> None:
-        found = placed(photos(shots().round(digits), time_source=source), table(np.arange(1000) / 10.0))
-        assert found.clocks[0]["sigma_s"] > 1.0
+        times = photo_times(photos(shots().round(digits), time_source=source))
+        (match,) = find_clock_matches(times, select_streams(table(np.arange(1000) / 10.0)), None)
+        assert match.offset_sigma_s > 1.0
 
     def test_only_a_rounded_time_is_beside_its_sample(self) -> None:
         track = select_streams(table(self.TIMES_S)).track

@@ -9,6 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from pipeline.engine.errors import MissingInformationError
 from pipeline.georeferencing.log_streams import select_streams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, georeference
 from pipeline.readers.flight_log import ExposureStream
@@ -16,7 +17,7 @@ from pipeline.readers.photos.dji_tags import PhotoPosition
 from pipeline.readers.photos.photo_records import PhotoRecord
 from tests.support.flights import epitransfer
 from tests.support.real_data import optional
-from tests.support.scenes.logged_strip import DOWN, HOME, along, enu, log, ns, photos, placed, shots
+from tests.support.scenes.logged_strip import DOWN, HOME, SPEED_M_S, along, enu, log, ns, photos, placed, shots
 
 TRIGGERS = ExposureStream("CAM", ns(shots()), np.arange(20), feedback=False, sigma_s=0.05)
 CLOCK = "the clock of the camera A B is"
@@ -69,12 +70,15 @@ def test_a_match_by_position_tags_asks_for_triggers() -> None:
 
 def test_an_unchecked_clock_asks_for_its_offset_which_corrects_the_positions() -> None:
     records, source = photos(shots(), 5.0, time_source="exif+offset"), log(exposures=())
-    assert warning(placed(records, source)) == (
-        f"{CLOCK} taken to be right, but the log has no camera events to confirm that: "
-        "if it is off, set ingest.clock_offset_s"
-    )
+    with pytest.raises(MissingInformationError) as error:
+        placed(records, source)
+    assert "give the difference with decimals as ingest.clock_offset_s" in error.value.hint
+    measured = placed(photos(shots(), 5.2), source, clock_offset_s=5.2)
+    assert enu(measured.records[0]) == pytest.approx(along(shots())[0], abs=0.01)
+    assert measured.records[0].timing.position_m[1] == pytest.approx(0.4 * SPEED_M_S, rel=0.02)
+    # Whole seconds may be 12 s off, and a straight strip does not show that.
     found = placed(records, source, clock_offset_s=5.0)
-    assert enu(found.records[0]) == pytest.approx(along(shots())[0], abs=0.01)
+    assert 3.0 * found.records[0].timing.position_m[1] == pytest.approx(12.0 * SPEED_M_S, rel=0.02)
     assert re.search(r"5\.0 s slow, .*: compare ingest\.clock_offset_s with a photo of a clock", warning(found))
 
 

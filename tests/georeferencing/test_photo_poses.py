@@ -30,6 +30,7 @@ from pipeline.readers.flight_log import (
     TimeBase,
 )
 from pipeline.readers.photos.dji_tags import PhotoPosition
+from pipeline.readers.photos.photo_records import UNIX_NAME
 from tests.support.scenes.logged_strip import (
     BEGIN,
     BEGIN_NS,
@@ -110,7 +111,13 @@ class TestClock:
         )
         with pytest.raises(MissingInformationError) as error:
             placed(photos(shots(), 40 * 86_400.0), log(exposures=(strange,)))
-        assert "--set" not in error.value.hint
+        assert "log of this flight" in error.value.hint
+        # Also if the same timer has triggered both flights. Only the user knows whether the camera's date is wrong.
+        with pytest.raises(MissingInformationError) as error:
+            placed(photos(shots(), -9 * 86_400.0), log())
+        assert "--set ingest.clock_offset_s=-777600.0" in error.value.hint
+        found = placed(photos(shots(), -9 * 86_400.0), log(), clock_offset_s=-777600.0)
+        assert {record.time_source for record in found.records} == {"log event"}
         # A clock that was never set is believed where all photos fit.
         found = placed(photos(shots(), 3000 * 86_400.0), log())
         assert {record.time_source for record in found.records} == {"log event"}
@@ -165,7 +172,7 @@ class TestClock:
             placed(photos(20.123 + 2.0 * np.arange(19), 37.0), log(exposures=(events,), utc=False))
         assert "clock_offset_s" not in error.value.hint
 
-    @pytest.mark.parametrize(("source", "sigma_s"), [("utc_at_exposure", 0.4), ("gps", 0.4), ("exif+offset", 2.0)])
+    @pytest.mark.parametrize(("source", "sigma_s"), [("utc_at_exposure", 0.4), ("gps", 0.4), (UNIX_NAME, 2.0)])
     def test_what_the_files_say_is_as_good_as_their_clock(self, source: str, sigma_s: float) -> None:
         found = placed(photos(shots(), 0.0, time_source=source), log(exposures=()))
         assert found.clocks[0]["sigma_s"] == pytest.approx(sigma_s, rel=0.02)

@@ -18,8 +18,7 @@ from pipeline.readers.photos.photo_records import PhotoRecord
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from tests.support.ingesting import flight, ingest
 from tests.support.scenes.logged_strip import BEGIN, HOME
-from tests.support.scenes.untidy_cards import LENS, Card
-from tests.support.truth.card_outcomes import georeference_card, judge_card
+from tests.support.scenes.untidy_cards import LENS
 
 COUNT = 24
 
@@ -134,42 +133,7 @@ def test_the_user_sees_the_sorties_and_can_overrule_them(tmp_path):
     assert len(ingest(tmp_path, sorties="folders").known["sorties"]) == 3
 
 
-@pytest.mark.parametrize(("typed_s", "is_exact"), [(None, False), (6.0, False), (-9.0, False), (1.5, True)])
-def test_the_photos_refine_a_rough_offset_and_leave_an_exact_one(typed_s, is_exact):
-    card = Card.draw(0, kind="bare", events=["timer"])
-    true_s = np.mean([card.truth[one.location].time_s - (one.time - BEGIN).total_seconds() for one in card.photos])
-    stated_s = None if typed_s is None else round(true_s) + typed_s
-    (clock,) = georeference_card(card, card.logs, stated_s).georeferenced.clocks
-    if is_exact:
-        assert clock["offset_s"] == pytest.approx(stated_s)
-    else:
-        assert clock["offset_s"] == pytest.approx(true_s, abs=0.6)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(20, 50), 338, 492, 635, 762])
-def test_no_photo_of_an_untidy_card_is_misplaced_in_silence(seed):
-    outcome = judge_card(Card.draw(seed))
-    assert (outcome.refusal, outcome.silent) == ("", 0)
-    assert outcome.right > 0.75 * outcome.exposures
-
-
-@pytest.mark.slow
-def test_events_around_a_set_clock_beat_positions_that_fit_another_log_roughly():
-    outcome = judge_card(Card.draw(916))
-    assert outcome.right == outcome.exposures
-
-
-@pytest.mark.slow
-def test_both_batteries_of_a_camera_on_a_timer_get_its_offset():
-    outcome = judge_card(Card.draw(1, kind="bare", events=["timer", "second battery"]))
-    assert (outcome.hints, outcome.right) == (0, outcome.exposures)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [626, 5130])
-def test_a_card_that_has_only_the_log_of_another_day_is_doubted(seed):
-    card = Card.draw(seed)
-    assert [log.name for log in card.logs] == ["other.BIN"]
-    outcome = judge_card(card)
-    assert outcome.named == outcome.exposures
+def test_a_counter_of_three_digits_turns_within_a_flight():
+    names = [f"a/{100 + (990 + k) // 999}MEDIA/DJI_{(990 + k) % 999 + 1:04}.JPG" for k in range(COUNT)]
+    (sortie,) = find_sorties(rename(fly(), names))
+    assert len(sortie.photos) == COUNT

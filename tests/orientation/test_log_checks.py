@@ -13,7 +13,8 @@ from pipeline.georeferencing._logged_flight import Frame
 from pipeline.georeferencing.ingest_tables import tabulate_frames
 from pipeline.georeferencing.log_streams import Mount
 from pipeline.orientation._frame_corrections import correct_pose
-from pipeline.orientation.log_checks import find_overruled, judge_log, suggest_mount
+from pipeline.orientation._stated_mount import fit_mount
+from pipeline.orientation.log_checks import find_overruled, judge_log
 from tests.support.scenes.survey_orientation import COMMON, attitude, orientation_of, true_poses, with_turned_pixels
 
 NAME = "f07"
@@ -129,7 +130,8 @@ def on_a_vehicle(*mount_deg):
 
 
 def suggestion(truth, logged, mount):
-    return suggest_mount(list(judge_log(orientation_of(truth, logged)).values()), mount)
+    check = fit_mount(list(judge_log(orientation_of(truth, logged)).values()), mount)
+    return check.describe().partition("fit: ")[2] if check else ""
 
 
 STATED_DEG = (0.0, -45.0, 0.0)
@@ -140,6 +142,12 @@ STATED = Mount(tuple(np.radians(STATED_DEG)), (0.1, 0.0, 0.25))
 def test_a_wrong_mount_gives_the_setting_of_the_true_one(yaw, pitch, roll):
     assert suggestion(on_a_vehicle(yaw, pitch, roll), on_a_vehicle(*STATED_DEG), STATED) == (
         f"--set 'ingest.mount={{yaw_deg={yaw}, pitch_deg={pitch}, roll_deg={roll}, lever_arm_m=[0.1, 0, 0.25]}}'"
+    )
+
+
+def test_a_small_roll_beside_a_wrong_pitch_stays_as_given():
+    assert "yaw_deg=0, pitch_deg=-70, roll_deg=0," in suggestion(
+        on_a_vehicle(0, -70, 6), on_a_vehicle(*STATED_DEG), STATED
     )
 
 

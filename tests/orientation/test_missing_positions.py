@@ -134,14 +134,17 @@ def test_positions_that_are_metres_off_place_the_model_but_do_not_bend_it(survey
 
 
 @pytest.mark.slow
-def test_one_old_fix_in_all_photos_places_nothing(survey, tmp_path, capsys):
+def test_one_old_fix_in_all_photos_stops_and_its_hint_gives_the_shape(survey, tmp_path, capsys):
     def repeat_fix(_, photo):
         photo.set_position(ORIGIN.latitude_deg, ORIGIN.longitude_deg)
         photo.change_xmp("RelativeAltitude", lambda _: 80.0)
 
-    assert run(edited(survey, tmp_path / "photos", repeat_fix), tmp_path / "run") == 0
+    photos = edited(survey, tmp_path / "photos", repeat_fix)
+    assert run(photos, tmp_path / "run") == 4
+    error = capsys.readouterr().err
+    assert f"the logged positions of {FRAMES} photos are not used" in error
+    assert run(photos, tmp_path / "run", *error.split()[-2:]) == 0
     assert facts(tmp_path / "run")["placement"]["by"] == "nothing"
-    assert f"the logged positions of {FRAMES} photos are not used" in capsys.readouterr().err
     scale_of(centres(tmp_path / "run"), survey[1])
 
 
@@ -153,16 +156,14 @@ def test_a_list_of_other_photos_is_refused(survey, bare, tmp_path, capsys):
 
 
 @pytest.mark.slow
-def test_the_same_positions_in_the_tags_are_overruled(survey, tmp_path):
+def test_the_same_positions_in_the_tags_stop_the_run(survey, tmp_path, capsys):
     (photos := tmp_path / "photos").mkdir()
     files = sorted(survey[0].iterdir())
     for file, k in zip(files, SHUFFLED, strict=True):
         with Image.open(files[k]) as tagged, Image.open(file) as picture:
             picture.save(photos / file.name, quality=95, exif=tagged.getexif(), xmp=tagged.info["xmp"])
-    assert run(photos, tmp_path / "run") == 0
-    scale_of(centres(tmp_path / "run"), survey[1])
-    placement = facts(tmp_path / "run")["placement"]
-    assert placement["by"] == "nothing" or placement["scale_sigma"] > 0.2
+    assert run(photos, tmp_path / "run") == 4
+    assert "the photos move otherwise" in capsys.readouterr().err
 
 
 @pytest.mark.real

@@ -59,6 +59,7 @@ class PhotoPosition:
     trust: PositionTrust = field(default=PositionTrust.TAGS, compare=False)
     raised_m: float = 0.0  # Corrected height minus that of the flight
     crs: str = ""  # Of latitude and longitude, if the tags name one
+    is_doubted: bool = field(default=False, compare=False)  # By GpsStatus, which some drones also set with a fix
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,11 +133,9 @@ def read_position(exif: Exif, xmp: Xmp) -> PhotoPosition:
         raise UnusablePhotoError("the GPS position is (0, 0), the receiver had no fix: remove the photo")
     if abs(found[0]) > 90.0 or abs(found[1]) > 180.0:
         raise UnusablePhotoError(f"impossible GPS position ({found[0]:.6f}, {found[1]:.6f}): use the original file")
-    if xmp.tags.get("GpsStatus", "").lower() == "invalid" and not corrected:
-        raise UnusablePhotoError("GpsStatus is Invalid, the receiver had no fix: remove the photo")
     position = PhotoPosition(found[0], found[1], source, crs=xmp.tags.get("Camera:HorizCS", ""))
     if not corrected:
-        return position
+        return replace(position, is_doubted=xmp.tags.get("GpsStatus", "").lower() == "invalid")
     flown_m = xmp_number(xmp, "AbsoluteAltitude")
     raised_m = 0.0 if flown_m is None or exif.altitude_m is None else exif.altitude_m - flown_m
     pairs = zip((position.latitude_deg, position.longitude_deg), (latitude, longitude), strict=True)

@@ -22,6 +22,8 @@ POSITION = ("position_east_m", "position_north_m", "position_up_m")
 BAROMETER = "barometer_scale"
 STEP = "takeoff_step_m"
 _CLOCK_SIGMA_S = 0.3
+# A plain tag is the last fix of a receiver that gives one each second. This is the root mean square of its age.
+_TAG_AGE_S = 3.0**-0.5
 # The log states one sigma for all that its frames share. No single cause gets more than this share: half the variance.
 _ONE_CAUSE = 0.5**0.5
 _KNOT_EVERY_S = DRIFT_HOLDS_S / 2.0
@@ -126,7 +128,24 @@ def _split_position_errors(
         rest_m2 -= np.mean((delay_s * velocity) ** 2, axis=0) + lever_m**2
     # The offset is what the other causes leave of the log's variance, but has at least half its sigma.
     offset_m = np.sqrt(np.maximum(rest_m2, (receiver_m / 2.0) ** 2))
+    if receiver_m.all() and 2 * sum(pose.is_plain_tag for pose in poses) > len(poses):
+        sorties = np.array([pose.sortie or 0 for pose in poses])
+        hidden_s = _measure_hidden_age(velocity, unsteady, sorties, receiver_m[0])
+        offset_m = np.hypot(offset_m, hidden_s * velocity.mean(axis=0))
+        delay_s = max(delay_s, np.sqrt(max(_TAG_AGE_S**2 - hidden_s**2, 0.0)))
     return _PositionErrors(delay_s, velocity, unsteady, lever_m, drift_m, offset_m, is_stated)
+
+
+def _measure_hidden_age(velocity_m_s: Floats, unsteady_m_s: Floats, sorties: Ints, receiver_m: float) -> float:
+    """The sigma of the age of plain tags, as far as no turn within a sortie reveals it, s. It shifts the whole map.
+
+    The adjustment would take the noise of the velocities (n, 3) for a turn. So only changes beyond two sigmas count.
+    """
+    changes_m_s = np.vstack(
+        [velocity_m_s[rows] - velocity_m_s[rows].mean(axis=0) for rows in rows_by_group(sorties).values()]
+    )
+    beyond_m2_s2 = np.maximum(np.sum(changes_m_s**2 - (2.0 * unsteady_m_s) ** 2, axis=0), 0.0).sum()
+    return float((_TAG_AGE_S**-2 + beyond_m2_s2 / receiver_m**2) ** -0.5)
 
 
 def _stack(errors: Sequence[_Error], n: int) -> tuple[list[str], Floats, Floats]:

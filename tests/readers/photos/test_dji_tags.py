@@ -87,12 +87,16 @@ def test_an_edited_position_is_noted(tmp_path: Path) -> None:
         ({}, {"latitude": 0.0, "longitude": 0.0, "altitude": 10.0}, "(0, 0)"),
         ({"GpsLatitude": "nan", "GpsLongitude": "nan"}, None, "no GPS position"),
         ({"GpsLatitude": "145.0", "GpsLongitude": "7.0"}, None, "impossible GPS position"),
-        ({"GpsStatus": "Invalid"}, SOUTH_EAST, "GpsStatus"),
     ],
 )
 def test_no_position(tmp_path: Path, tags: dict[str, str], place: dict[str, float] | None, reason: str) -> None:
     record = photo(tmp_path, xmp={**GIMBAL, **tags}, exif=exif_block(place=place))
     assert reason in record.problem
+
+
+def test_an_invalid_status_only_doubts_a_position(tmp_path: Path) -> None:
+    record = photo(tmp_path, xmp={**GIMBAL, "GpsStatus": "Invalid"}, exif=exif_block(place=SOUTH_EAST))
+    assert record.position.is_doubted
 
 
 @pytest.mark.parametrize("elements", [False, True])

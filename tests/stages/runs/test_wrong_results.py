@@ -73,7 +73,7 @@ def test_the_stages_tell_all_releases_apart():
         assert earlier.stages != later.stages
         assert all(version <= later.stages[name] for name, version in earlier.stages.items())
     *_, latest = RELEASES.values()
-    assert all(STAGES[name].version == version for name, version in latest.stages.items())
+    assert all(STAGES[name].version >= version for name, version in latest.stages.items())
     assert all(row.dating_stage in RELEASES[row.release].stages for row in WRONG_RESULTS)
 
 

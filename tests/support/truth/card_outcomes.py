@@ -1,10 +1,10 @@
-"""Georeferences an untidy card as `ingest` does, follows its hints as a user would, and compares with the truth."""
+"""Orients and adjusts an untidy card, follows each hint as a user would, and compares the poses with the truth."""
 
 import re
 from collections import Counter, defaultdict
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from functools import partial
-from pathlib import Path
+from functools import cache
 from unittest import mock
 
 import numpy as np
@@ -12,117 +12,182 @@ import numpy as np
 from pipeline.engine.errors import EpiTransferError
 from pipeline.engine.facts import IngestFacts
 from pipeline.engine.work import Work
+from pipeline.flight import Flight
+from pipeline.geodesy.enu import EnuFrame
+from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, TAKEOFF
+from pipeline.geometry.rotations import vector_from_rotation
 from pipeline.georeferencing import _copies
-from pipeline.georeferencing.ingest_findings import list_problems
 from pipeline.georeferencing.log_sources import LogSource
-from pipeline.georeferencing.log_streams import select_streams
+from pipeline.georeferencing.log_streams import Mount, select_streams
+from pipeline.orientation import links
 from pipeline.orientation.options import ALL_RULES
+from pipeline.refinement.flight_tracks import FlightTracks
+from pipeline.refinement.tie_matches import build_tie_tracks, read_ties
 from pipeline.steps import _direct_georeferencing as step
 from pipeline.steps import ingest
 from pipeline.steps._recordings import IngestFolders, IngestInputs, IngestOptions, Recordings
-from tests.support.scenes.logged_strip import BEGIN, DOWN, HOME
-from tests.support.scenes.untidy_cards import HEIGHT_M
+from pipeline.steps._refine_modes import MODES, RefineInputs, RefineOptions
+from tests.support.scenes.card_features import Ground
+from tests.support.scenes.logged_strip import HOME
 
-# A photo is at its exposure within this distance, or within four of its own sigmas up to the second.
-# Exposures are at least 12 m apart.
-_NEAR_M, _FARTHEST_M = 3.0, 8.0
-_MOST_HINTS = 2
+_SIGMAS = 3.0
+# The sigmas of attitudes are honest, so one in 370 is beyond three. No error of an input is so small.
+_LEAST_DEG = 1.0
+_GEOID_M = 48.0
+_MOST_HINTS = 4
+_RULES = replace(ALL_RULES, fixed_content=False, vertical_edges=False)
 
 
 @dataclass(frozen=True)
 class Outcome:
-    hints: int  # that were followed
+    hints: int  # of refusals, that were followed
     refusal: str = ""  # the last one, if no hint led on
     exposures: int = 0
-    right: int = 0  # at their exposures
-    named: int = 0  # elsewhere or without a position, with a warning that names them
-    silent: int = 0  # the same without one; also exposures that count twice, or not at all
+    right: int = 0  # within three sigmas, in each axis of position and attitude
+    wrong: int = 0  # beyond that, whatever the run says; also exposures that count twice
+    worst: str = ""
     blended: int = 0  # sorties with photos of several cameras or take-offs
-    spare_sorties: int = 0  # beyond the true ones
 
     @property
-    def is_sound(self):
-        return not (self.refusal or self.silent)
+    def left_out(self):
+        return self.exposures - self.right - self.wrong
+
+
+class _Listener(Work):
+    def __init__(self):
+        super().__init__()
+        self.warnings = []
+
+    def warn(self, text):
+        self.warnings.append(text)
 
 
 def judge_card(card):
-    offset_s = None
-    logs = card.logs
+    """If the run suggests a mount, the worse of both results counts."""
     for hints in range(_MOST_HINTS + 1):
         try:
-            return _compare(card, georeference_card(card, logs, offset_s), hints)
+            outcome, warnings = _map_card(card, hints)
         except EpiTransferError as error:
-            refusal = f"{error.message}: {error.hint}"
-        if "log of this flight" in refusal and logs != card.right_logs:
-            logs = card.right_logs
-        elif offered := re.search(r"--set ingest.clock_offset_s=([-\d.]*\d)(?: or ([-\d.]*\d))?", refusal):
-            # To choose one of two, a user compares the camera's clock with a watch.
-            true_s = [card.truth[one.location].time_s - (one.time - BEGIN).total_seconds() for one in card.photos]
-            offset_s = min(map(float, filter(None, offered.groups())), key=lambda one: abs(one - np.median(true_s)))
-        else:
-            break
+            refusal = f"{error.code} {error.message}: {error.hint}"
+            if (mended := _follow_hint(card, refusal)) is None:
+                break
+            card = mended
+            continue
+        if angles := re.search(r"yaw_deg=(\S+), pitch_deg=(\S+), roll_deg=(\S+),", " ".join(warnings)):
+            mounted = replace(card, mount=Mount(tuple(np.radians(list(map(float, angles.groups()))).tolist())))
+            return max(outcome, _map_card(mounted, hints)[0], key=lambda one: one.wrong)
+        return outcome
     return Outcome(hints, refusal)
 
 
-def georeference_card(card, logs, offset_s=None):
-    rules = replace(ALL_RULES, fixed_content=False)
-    options = IngestOptions(mount=DOWN, orientation=rules, clock_offset_s="auto" if offset_s is None else offset_s)
-    sources = [LogSource(select_streams(log, mount=DOWN)) for log in logs]
+def _follow_hint(card, refusal):
+    """The card as its owner mends it; None if the message offers nothing that keeps the place of the map."""
+    if "log of this flight" in refusal and card.logs != card.right_logs:
+        return replace(card, logs=card.right_logs)
+    if "clock_offset_s=auto" in refusal:
+        return replace(card, clock_offset_s=None)
+    if "Photograph a clock" in refusal and card.clock_offset_s != (
+        watch_s := round(min(card.measure_offsets_s())) + 0.1
+    ):
+        return replace(card, clock_offset_s=watch_s)
+    if offered := re.search(r"--set ingest.clock_offset_s=([-\d.]*\d)(?: or ([-\d.]*\d))?", refusal):
+        # To choose one of two, a user compares the camera's clock with a watch.
+        true_s = np.median(card.measure_offsets_s())
+        offset_s = min(map(float, filter(None, offered.groups())), key=lambda one: abs(one - true_s))
+        return (
+            replace(card, clock_offset_s=offset_s)
+            if offset_s != card.clock_offset_s and (not offered[2] or abs(offset_s - true_s) < 1.0)
+            else None
+        )
+    return None
+
+
+@contextmanager
+def _open_card(card, work):
+    """The arguments of `ingest_flight`, while the card stands in for all files."""
+    exposures = {photo.sha256: card.truth[photo.location] for photo in card.photos}
+    ground = Ground.below({id(one): one for one in card.truth.values()}.values())
+    photograph = cache(lambda digest: ground.photograph(exposures[digest]))
+    sources = [LogSource(select_streams(log, mount=card.mount)) for log in card.logs]
     recordings = Recordings(sources, [], card.photos, [], [], [], IngestFacts())
-    job = step.IngestJob(IngestInputs(), options, IngestFolders(Path("images"), Path("sweeps")), Work(), recordings)
+    offset_s = "auto" if card.clock_offset_s is None else card.clock_offset_s
+    options = IngestOptions(mount=card.mount, orientation=_RULES, clock_offset_s=offset_s, geoid=_GEOID_M)
     with (
-        mock.patch.object(step, "match_successive_photos", partial(_match_photos, card)),
+        mock.patch.object(ingest, "read_recordings", return_value=recordings),
+        mock.patch.object(links, "_read_features", lambda _, file, *__: photograph(file.sha256)),
+        mock.patch.object(links, "_match_rectified", lambda *arguments: arguments[-2:]),
         mock.patch.object(_copies, "_show_the_same", lambda a, b: card.truth[a.location] is card.truth[b.location]),
     ):
-        return step.georeference_flight(job)
+        yield IngestInputs(), options, IngestFolders(work.scratch / "images", work.scratch / "sweeps"), work
 
 
-def _match_photos(card, _, photos, __):
-    """The rays of ground points that two photos share, with a pixel of noise."""
-    rng = np.random.default_rng(0)
-    truth = [card.truth[record.location] for record in photos.records]
-    steps = sorted((k, k + skip) for skip in (1, 2) for k in range(len(truth) - skip))
-    pairs = []
-    for ends in steps[:: 1 + len(steps) // 60]:
-        one, other = (truth[k] for k in ends)
-        if np.linalg.norm(one.centre_m - other.centre_m) < 0.6 * HEIGHT_M:
-            ground_m = 0.5 * (one.centre_m + other.centre_m) * (1, 1, 0) + rng.uniform(-1.0, 1.0, (30, 3)) * (15, 15, 4)
-            rays = [rng.normal((ground_m - at.centre_m) @ at.rotation, 0.03) for at in (one, other)]
-            pairs.append((*ends, *(some / np.linalg.norm(some, axis=1, keepdims=True) for some in rays)))
-    return pairs
+def georeference_card(card):
+    """Only by tags and logs."""
+    with _open_card(card, Work()) as arguments:
+        return step.georeference_flight(step.IngestJob(*arguments, ingest.read_recordings()))
 
 
-def _compare(card, log, hints):
-    tables = ingest._tabulate_log(log)
-    warnings = list(list_problems(tables, log.georeferenced, log.job.recordings.logs, []))
-    doubted = {
-        photo.location
-        for name, photos in log.georeferenced.list_clocks()
-        for photo in photos
-        if _is_doubted(name, photo.frame_id, warnings)
+def _map_card(card, hints):
+    work = _Listener()
+    with _open_card(card, work) as arguments:
+        ingested = ingest.ingest_flight(*arguments)
+    return _compare(card, ingested, _adjust(ingested, work), hints), work.warnings
+
+
+def _adjust(ingested, work):
+    """The bundle adjustment of `refine`, with the tie points alone."""
+    tables, facts = ingested.tables, ingested.facts
+    first = (tables[name] for name in ("frames", "first_poses", "first_cameras", "tie_points"))
+    log = Flight.from_tables(tables).with_first_poses(*first)
+    if facts.height_datum == TAKEOFF and facts.origin:
+        log = log.with_barometric_heights(facts.origin.height_m)
+    frames = list(log.logged_poses)
+    tracks = build_tie_tracks(list(read_ties(tables["tie_matches"])), frames, work.scratch)
+    inputs = RefineInputs(tables["frames"], log, work.scratch / "matches", facts)
+    no_matches = FlightTracks.build(frames, [], work.scratch, work.map_each)
+    return MODES["flight"](inputs, RefineOptions(), work).orient_flight(no_matches, tracks).flight
+
+
+def _compare(card, ingested, flight, hints):
+    frames = [row for row in ingested.tables["frames"].to_pylist() if row["frame_id"] in flight.frames]
+    frames = [row for row in frames if row["frame_id"] not in flight.lost_frames]
+    excess = {}
+    measured = {
+        row["image"]: _measure_errors(flight, row["frame_id"], card.truth[row["image"]], ingested.facts)
+        for row in frames
     }
-    used = [frame for frame in log.flight.frames if frame.usable]
-    counts = Counter(id(card.truth[frame.image]) for frame in used)
-    exposures = len({id(truth) for truth in card.truth.values()})
-    verdicts = Counter(silent=exposures - len(counts) + sum(count - 1 for count in counts.values()))
+    # Without a datum, the zero of either sortie is right.
+    zero_m = min(
+        card.zeros_m, key=lambda zero_m: abs(np.median([errors[5] for errors, _ in measured.values()]) - zero_m)
+    )
     true_sorties = defaultdict(set)
-    for frame in used:
-        truth = card.truth[frame.image]
-        true_sorties[frame.sortie].add(truth.sortie)
-        off_m = np.linalg.norm((HOME.enu_from_geodetic(*frame.geodetic[:2], HOME.height_m) - truth.centre_m)[:2])
-        if frame.has_position and off_m < np.clip(4.0 * np.hypot(*frame.own_sigmas[:2]), _NEAR_M, _FARTHEST_M):
-            verdicts["right"] += 1
-        else:
-            # The run lists the photos without a position after it has oriented them.
-            is_named = not frame.has_position or frame.problem or frame.image in doubted
-            verdicts["named" if is_named else "silent"] += 1
-    n_true = len({truth.sortie for truth in card.truth.values()})
-    blended = sum(len(some) > 1 for some in true_sorties.values())
-    return Outcome(hints, "", exposures, **verdicts, blended=blended, spare_sorties=max(len(true_sorties) - n_true, 0))
+    for row in frames:
+        true_sorties[row["sortie"]].add(card.truth[row["image"]].sortie)
+        errors, sigmas = measured[row["image"]]
+        errors[5] -= zero_m
+        limits = np.maximum(_SIGMAS * sigmas, np.repeat([_LEAST_DEG, 0.0], 3))
+        excess[f"{row['frame_id']}: {errors.round(1)} for {sigmas.round(1)}"] = np.max(np.abs(errors) / limits)
+    n_twice = sum(count - 1 for count in Counter(id(card.truth[row["image"]]) for row in frames).values())
+    n_wrong = n_twice + sum(not ratio <= 1.0 for ratio in excess.values())
+    return Outcome(
+        hints,
+        exposures=len({id(truth) for truth in card.truth.values()}),
+        right=len(frames) - n_wrong,
+        wrong=n_wrong,
+        worst=max(excess, key=excess.get) if n_wrong else "",
+        blended=sum(len(some) > 1 for some in true_sorties.values()),
+    )
 
 
-def _is_doubted(clock, name, warnings):
-    """A doubt about a clock names all its photos, or those from one to another."""
-    owner = re.escape(clock.replace("photos", "camera", 1))
-    doubts = (re.match(rf"the clock of the {owner}(?: \((.+?) to (.+?)\))? is taken", text) for text in warnings)
-    return any(not doubt[1] or doubt[1] <= name <= doubt[2] for doubt in doubts if doubt)
+def _measure_errors(flight, name, truth, facts):
+    """Errors (6,) and their sigmas: about east, north and up, deg; then along them, m."""
+    if facts.origin is None:
+        return np.full(6, np.inf), np.zeros(6)
+    pose = flight.frames[name].placed
+    origin = EnuFrame(facts.origin.latitude_deg, facts.origin.longitude_deg, facts.origin.height_m)
+    latitude_deg, longitude_deg, height_m = origin.geodetic_from_enu(pose.centre)
+    height_m += {TAKEOFF: HOME.height_m, ELLIPSOIDAL: 0.0}.get(facts.height_datum, _GEOID_M)
+    shift_m = HOME.enu_from_geodetic(latitude_deg, longitude_deg, height_m) - truth.centre_m
+    errors = np.append(vector_from_rotation(pose.rotation @ truth.rotation.T), shift_m)
+    units = np.repeat([np.degrees(1.0), 1.0], 3)
+    return units * errors, units * np.sqrt(np.diag(flight.frames[name].covariance))

@@ -19,11 +19,12 @@ from pipeline.points.geoparquet import PointDataset, coordinates
 _CELL_SHARE = 1.0 / 16.0
 _FEWEST_POINTS = 2
 _WORST_QUALITY = 3
-# A cell has changed if all points of one day are above all of another, by more than grass bends.
-_LEAST_GAP_M = 0.2
+# A cell has changed if its mean heights differ by more than grass bends, plus so many of their sigmas.
+_LEAST_GAP_M, _SIGMAS = 0.2, 1.5
 # A parked lorry covers less.
 _LEAST_AREA_M2 = 50.0
 _CELL = ("column", "row")
+_SUMS = ("z", "zz", "n")
 _BLOCK = tuple(product((0, 1), repeat=2))
 
 
@@ -34,10 +35,9 @@ def check_days_agree(points: PointDataset, times_ns: Iterable[int | None], dista
         return
     cell_m = _CELL_SHARE * distance_m
     scale = points.ground_scale()
-    ranges = pa.concat_tables(_measure_ranges(table, scale, cell_m, starts_ns) for table in points.tables())
-    merged = ranges.group_by([*_CELL, "day"]).aggregate([("z_min", "min"), ("z_max", "max"), ("z_count", "sum")])
-    merged = merged.filter(numpy_column(merged, "z_count_sum") >= _FEWEST_POINTS)
-    days = [merged.filter(numpy_column(merged, "day") == day) for day in range(len(starts_ns))]
+    sums = pa.concat_tables(_sum_heights(table, scale, cell_m, starts_ns) for table in points.tables())
+    cells = _average_heights(sums)
+    days = [cells.filter(numpy_column(cells, "day") == day) for day in range(len(starts_ns))]
     for pair in combinations(range(len(days)), 2):
         area_m2 = cell_m**2 * max(_count_raised_cells(days[one], days[other]) for one, other in (pair, pair[::-1]))
         if area_m2 >= _LEAST_AREA_M2:
@@ -51,21 +51,36 @@ def check_days_agree(points: PointDataset, times_ns: Iterable[int | None], dista
             )
 
 
-def _measure_ranges(points: pa.Table, scale: Floats, cell_m: float, starts_ns: Sequence[int]) -> pa.Table:
-    """The lowest and the highest point of each cell and day."""
+def _sum_heights(points: pa.Table, scale: Floats, cell_m: float, starts_ns: Sequence[int]) -> pa.Table:
+    """For each cell and day: the sums of the heights and of their squares, and their number."""
     points = points.filter(points["time"].is_valid())
     points = points.filter(numpy_column(points, "quality") <= _WORST_QUALITY)
     places_m = coordinates(points) * scale
     column, row = np.floor(places_m[:, :2] / cell_m).astype(np.int64).T
     day = np.searchsorted(starts_ns, points["time"].cast(pa.int64()).to_numpy(), side="right") - 1
-    cells = pa.table({"column": column, "row": row, "day": day, "z": places_m[:, 2]})
-    return cells.group_by([*_CELL, "day"]).aggregate([("z", "min"), ("z", "max"), ("z", "count")])
+    z = places_m[:, 2]
+    return _sum_cells(pa.table({"column": column, "row": row, "day": day, "z": z, "zz": z**2, "n": np.ones(len(z))}))
+
+
+def _sum_cells(cells: pa.Table) -> pa.Table:
+    summed = cells.group_by([*_CELL, "day"], use_threads=False).aggregate([(name, "sum") for name in _SUMS])
+    return summed.rename_columns({f"{name}_sum": name for name in _SUMS})
+
+
+def _average_heights(sums: pa.Table) -> pa.Table:
+    """The mean height of each cell and day, with its variance. That is large on slopes, at walls and in crowns."""
+    cells = _sum_cells(sums)
+    cells = cells.filter(numpy_column(cells, "n") >= _FEWEST_POINTS)
+    z, zz, n = numpy_columns(cells, _SUMS).T
+    variance_m2 = np.maximum(zz / n - (z / n) ** 2, 0.0) / (n - 1.0)
+    return pa.table({**{name: cells[name] for name in (*_CELL, "day")}, "mean": z / n, "variance": variance_m2})
 
 
 def _count_raised_cells(lower: pa.Table, higher: pa.Table) -> int:
     """Of the largest patch in which one day is above another."""
-    both = lower.select([*_CELL, "z_max_max"]).join(higher.select([*_CELL, "z_min_min"]), [*_CELL], join_type="inner")
-    is_raised = numpy_column(both, "z_min_min") - numpy_column(both, "z_max_max") > _LEAST_GAP_M
+    both = lower.join(higher, [*_CELL], join_type="inner", right_suffix="_higher")
+    sigma_m = np.sqrt(numpy_columns(both, ("variance", "variance_higher")).sum(axis=1))
+    is_raised = numpy_column(both, "mean_higher") - numpy_column(both, "mean") > _LEAST_GAP_M + _SIGMAS * sigma_m
     return count_largest_patch(numpy_columns(both, _CELL)[is_raised].astype(np.int64))
 
 

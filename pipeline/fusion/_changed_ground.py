@@ -19,8 +19,8 @@ from pipeline.points.geoparquet import PointDataset, coordinates
 _CELL_SHARE = 1.0 / 16.0
 _FEWEST_POINTS = 2
 _WORST_QUALITY = 3
-# A cell has changed if its mean heights differ by more than grass bends, plus so many of their sigmas.
-_LEAST_GAP_M, _SIGMAS = 0.2, 1.5
+# A cell has changed if its mean heights differ by more than grass bends, plus the scatter within it.
+_LEAST_GAP_M = 0.2
 # A parked lorry covers less.
 _LEAST_AREA_M2 = 50.0
 _CELL = ("column", "row")
@@ -68,19 +68,19 @@ def _sum_cells(cells: pa.Table) -> pa.Table:
 
 
 def _average_heights(sums: pa.Table) -> pa.Table:
-    """The mean height of each cell and day, with its variance. That is large on slopes, at walls and in crowns."""
+    """The mean height of each cell and day, with their variance. That is large at walls, lorries and crowns."""
     cells = _sum_cells(sums)
     cells = cells.filter(numpy_column(cells, "n") >= _FEWEST_POINTS)
     z, zz, n = numpy_columns(cells, _SUMS).T
-    variance_m2 = np.maximum(zz / n - (z / n) ** 2, 0.0) / (n - 1.0)
+    variance_m2 = np.maximum(zz / n - (z / n) ** 2, 0.0)
     return pa.table({**{name: cells[name] for name in (*_CELL, "day")}, "mean": z / n, "variance": variance_m2})
 
 
 def _count_raised_cells(lower: pa.Table, higher: pa.Table) -> int:
     """Of the largest patch in which one day is above another."""
     both = lower.join(higher, [*_CELL], join_type="inner", right_suffix="_higher")
-    sigma_m = np.sqrt(numpy_columns(both, ("variance", "variance_higher")).sum(axis=1))
-    is_raised = numpy_column(both, "mean_higher") - numpy_column(both, "mean") > _LEAST_GAP_M + _SIGMAS * sigma_m
+    scatter_m = np.sqrt(numpy_columns(both, ("variance", "variance_higher")).sum(axis=1))
+    is_raised = numpy_column(both, "mean_higher") - numpy_column(both, "mean") > _LEAST_GAP_M + scatter_m
     return count_largest_patch(numpy_columns(both, _CELL)[is_raised].astype(np.int64))
 
 

@@ -49,6 +49,8 @@ _NEAREST, _USUAL = 0.25, 6.0
 _ENOUGH_SHARE = 0.1
 # A confirmed depth is at most this share from a plane through most of its neighbours.
 _OFF_SIDE = 0.03
+# Any other has its distance from that plane in its sigma, up to this share.
+_LARGEST_DOUBT = 0.5
 # Exact poses get this sigma, m or rad, so that covariances can be inverted.
 _LEAST_SIGMA = 1e-5
 _EXACT_LENS = LensSigmas(0.0, 0.0, 0.0, 0.0, 0.0)
@@ -61,14 +63,23 @@ class PairDepths(NamedTuple):
 
     pixels: Floats  # (n, 2) column and row in the image as given
     depth_m: Floats  # (n,) along the optical axis
-    sigma_m: Floats  # (n,) from the errors of the matches, of both poses and of the lens
+    sigma_m: Floats  # (n,) from the errors of the matches, of both poses and of the lens; larger if unconfirmed
 
     @property
     def is_confirmed(self) -> Bools:
         """(n,) whether a depth forms a plane with most of its neighbours. Most wrong ones do not, nor do some poles."""
-        count = len(self.depth_m)
-        off_side = measure_off_side(self.pixels, self.depth_m, np.zeros(count), np.full(count, np.inf))
-        return off_side < _OFF_SIDE
+        return _measure_off_plane(self) < _OFF_SIDE
+
+
+def _measure_off_plane(depths: PairDepths) -> Floats:
+    count = len(depths.depth_m)
+    return measure_off_side(depths.pixels, depths.depth_m, np.zeros(count), np.full(count, np.inf))
+
+
+def _widen_unconfirmed(depths: PairDepths) -> PairDepths:
+    off_plane = _measure_off_plane(depths)
+    doubt = np.minimum(off_plane, _LARGEST_DOUBT) * (off_plane >= _OFF_SIDE)
+    return depths._replace(sigma_m=np.hypot(depths.sigma_m, doubt * depths.depth_m))
 
 
 def depth_from_pair(
@@ -121,7 +132,8 @@ def depth_from_pair(
         raise _invalid("virtual_view", repr(virtual_view), ", ".join(_VIEWS))
     own = None if matches is None else _matches(matches, sigma_px)
     choices = _Choices(lens, method, VirtualView(virtual_view), own)
-    return orient_pair(ref_image, src_image, camera, ref_pose, src_pose, sigma_m, sigma_deg, spacing_px, choices).depths
+    pair = orient_pair(ref_image, src_image, camera, ref_pose, src_pose, sigma_m, sigma_deg, spacing_px, choices)
+    return _widen_unconfirmed(pair.depths)
 
 
 @dataclass(frozen=True, slots=True)

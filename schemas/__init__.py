@@ -10,6 +10,7 @@ from schemas.depths import DEPTHS as DEPTHS
 from schemas.depths import FURTHER_DEPTHS as FURTHER_DEPTHS
 from schemas.features import FEATURES as FEATURES
 from schemas.frames import FRAMES as FRAMES
+from schemas.ghosts import GHOSTS as GHOSTS
 from schemas.matches import MATCHES as MATCHES
 from schemas.observations import OBSERVATIONS as OBSERVATIONS
 from schemas.orientation import FIRST_CAMERAS as FIRST_CAMERAS
@@ -48,6 +49,7 @@ TABLES: dict[str, TableSchema] = {
         FURTHER_DEPTHS,
         POINTS,
         OBSERVATIONS,
+        GHOSTS,
         SCORES,
     )
 }

@@ -26,6 +26,7 @@ from pipeline.fusion._error_parts import label_datum
 from pipeline.geodesy.conversion_record import check_same_conversion
 from pipeline.geodesy.crs import FrameTransform, MetricTransform, coordinate_epoch
 from pipeline.geodesy.map_datum import map_geoid
+from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Floats
 from pipeline.images.cache import remove_working_copies
 from pipeline.points.reprojection import run_transform
@@ -33,6 +34,7 @@ from pipeline.points.tiling import USUAL_TILE_M
 from pipeline.stereo.dense_photos import DenseJob, PhotoYield
 from pipeline.stereo.dense_tiles import TileShare, write_tile
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
+from pipeline.stereo.sparse_ghosts import SparseGhosts
 from pipeline.stereo.view_selection import ViewPlan, plan_views
 from pipeline.stereo.views import PinholeView, count_levels, resize_for_map
 from stages.runs.loading import load_flight, load_map_facts, resolve_farthest
@@ -120,6 +122,9 @@ def plan_photos(
     job = DenseJob(
         flight, lenses, views, levels, range_m, transform, tile_m, *folders, options=options, cache=context.cache
     )
+    if fused.tile_m and fused.has_ghosts:
+        points, ghosts = map(context.input_path, ("points", "ghosts"))
+        job = replace(job, ghosts=SparseGhosts(points, ghosts, fused.tile_m, metres_per_unit(transform.crs)))
     if context.setting("depth.max_range_m") != "auto":
         job = replace(job, map_range_m=range_m)
     return job, list(plan_views(views, seeds, options.smooth_maps, options))

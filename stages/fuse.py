@@ -27,11 +27,11 @@ _STAC_ITEM = "points.stac.json"
 
 
 def run(config: FuseConfig, context: Context) -> str:
-    """Fuses the depths tile by tile; writes `points`, their `observations` and a STAC item."""
+    """Fuses the depths tile by tile; writes `points`, their `observations`, `ghosts` and a STAC item."""
     inputs = _load(context)
     tile_m, dense_tile_m = _choose_tiles(config, inputs, context)
     limits = FusionLimits(config.min_observations, config.voxel_m, tile_m)
-    folders = FusionFolders(context.scratch, context.output_path("points"), context.output_path("observations"))
+    folders = FusionFolders(context.scratch, *map(context.output_path, ("points", "observations", "ghosts")))
     points = fuse_points(inputs, limits, folders, context)
     context.output_path(_STAC_ITEM).write_text(json.dumps(points.stac_item, indent=1) + "\n", encoding="utf-8")
     context.record_facts(FuseFacts(map_datum=load_map_facts(context).map_datum, dense_tile_m=dense_tile_m))
@@ -78,10 +78,13 @@ def _choose_tiles(config: FuseConfig, inputs: FuseInputs, context: Context) -> t
 
 def _summarise(points: FusedPoints, crs_name: str) -> str:
     counts = points.counts
+    ghosts = {"mirrored": counts.mirrored, "on vehicles": counts.moving, "drifting": counts.drifting}
+    listed = ", ".join(f"{count} {cause}" for cause, count in ghosts.items() if count)
     return (
         f"{sum(tile.rows for tile in points.tiles)} points in {pluralize(len(points.tiles), 'tile')}, {crs_name}; "
         f"{pluralize(counts.contradictory, 'contradictory track')} dropped, "
         f"{pluralize(counts.isolated + counts.looked_through, 'outlier')} removed"
+        + (f"; ghosts removed: {listed}" if listed else "")
     )
 
 

@@ -278,7 +278,8 @@ def _repeated_scene(facts: RunFacts) -> str | None:
 def _drift(facts: RunFacts) -> str | None:
     if (count := facts.fuse.drifting) < _FEWEST_DRIFTING:
         return None
-    return f"two directions of flight put {count:,} points at different heights; these have quality 4"
+    end = "have quality 4" if facts.fuse.mirrored is None else "are left out"
+    return f"two directions of flight put {count:,} points at different heights; these {end}"
 
 
 def _weak_layout(facts: RunFacts) -> Doubt | None:
@@ -769,7 +770,7 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
         _repeated_scene,
     ),
     Doubt.DRIFT: Finding(
-        "A part of the site moved during the flight, such as foam on a river. Its heights are wrong.",
+        "A part of the site moved during the flight, such as foam on a river. The map has a gap there.",
         "Mask the water in the photos (ingest.masks), or cut it out of each export with --area.",
         _drift,
     ),

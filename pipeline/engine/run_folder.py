@@ -36,7 +36,7 @@ FAILURE_FILE = "failure.txt"
 USER_PROJECT = ".qgs"
 DATASETS = frozenset({
     "matches", "features", "depths", "points", "observations", "dense", "scores", "images", "sweeps", "report",
-    "further_depths", "sensitivity", *PRODUCTS.values(),
+    "further_depths", "ghosts", "sensitivity", *PRODUCTS.values(),
 })  # fmt: skip
 # The folders in `dense`.
 DENSE_DEPTH, DENSE_POINTS, DENSE_SKY, DENSE_LOCAL = "depth", "points", "sky", "local"

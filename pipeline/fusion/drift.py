@@ -6,7 +6,7 @@ one place, but there the height does not follow from the direction.
 
 The direction of a point is the mean of its baselines, each from the earlier photo to the later. A patch of 24
 neighbours is parted if each of two directions forms one thin layer over the same ground. The gap must exceed 1 % of
-the depth and three sigmas. Each layer gets quality 4, until another direction gives the same height.
+the depth and three sigmas. Each layer is a ghost, until another direction gives the same height.
 """
 
 from __future__ import annotations

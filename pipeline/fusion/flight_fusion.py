@@ -1,10 +1,15 @@
-"""Fuses a whole flight in limited memory: the observations go to the disk by tile, then each tile is fused."""
+"""Fuses a whole flight in limited memory: the observations go to the disk by tile, then each tile is fused.
+
+A tile is written once its neighbours are fused too, since they help to find its ghosts.
+"""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import compress
 from operator import attrgetter
 from pathlib import Path
 
@@ -12,20 +17,23 @@ import numpy as np
 
 from pipeline.depth._first_use import CAMERA, LENS, REF, REF_PX, SRC, SRC_PX, estimate_one_depth
 from pipeline.depth._own_side import measure_off_side
-from pipeline.engine.tables import distinct_texts, read_table, write_table
+from pipeline.engine.tables import distinct_texts, parquet_files, read_table, write_table
 from pipeline.engine.work import Work
-from pipeline.flight import frames_of_pairs
+from pipeline.flight import frames_of_pairs, numpy_column
+from pipeline.fusion.bodies import find_roofs
 from pipeline.fusion.covariances import error_factors, group_covariances
 from pipeline.fusion.depth_observations import DepthObservations, world_points
+from pipeline.fusion.ghosts import MARGIN, FusedTile, GhostCause, find_ghosts, remove_ghosts, tabulate_ghosts
 from pipeline.fusion.map_accuracy import spread_places
 from pipeline.fusion.observations import FusionInputs, make_observations, pair_number, write_by_tile
 from pipeline.fusion.tile_fusion import FusionCounts, FusionLimits, fuse_tile_with_tracks
 from pipeline.geodesy.crs import coordinate_epoch
-from pipeline.geometry.arrays import Ints
+from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.poses import PairPoses, PoseCovariances
 from pipeline.geometry.tracks import distinct_pixels
-from pipeline.points.geoparquet import in_crs_units, write_dataset
+from pipeline.points.geoparquet import coordinates, in_crs_units, write_dataset
 from pipeline.points.stac import TileFile
+from schemas import GHOSTS
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +43,21 @@ class FusionFolders:
     scratch: Path
     points: Path
     observations: Path
+    ghosts: Path
+
+
+@dataclass(frozen=True, slots=True)
+class _Outline:
+    """Of a tile that is fused, and not written yet."""
+
+    tile: str
+    box: Floats  # (2, 2) the lowest and the highest x and y of its points, m
+    margin_m: float
+
+    @property
+    def window(self) -> Floats:
+        """The box with its margin."""
+        return self.box + np.array([[-self.margin_m], [self.margin_m]])
 
 
 def fuse_depths(
@@ -61,9 +84,23 @@ def fuse_depths(
     size = {tile: sum(file.stat().st_size for file in (folders.scratch / tile).iterdir()) for tile in frames}
     names, tiles = list(flight.pose_covariances.index), sorted(size, key=lambda tile: (-size[tile], tile))
     items = ((tile, scene.subset(names[frame] for frame in sorted(frames[tile]))) for tile in tiles)
-    fused = list(work.map_each(partial(_fuse_tile, limits, folders), items, "tiles", total=len(tiles)))
-    written = sorted((tile for files, _ in fused for tile in files), key=attrgetter("name"))
-    return written, FusionCounts.sum(counts for _, counts in fused), spread
+    fused = list(work.map_each(partial(_fuse_tile, limits, folders.scratch), items, "tiles", total=len(tiles)))
+    outlines = [outline for outline, _ in fused if outline]
+    boxes = np.array([outline.box for outline in outlines])
+
+    def surround(outline: _Outline) -> tuple[list[_Outline], FusionInputs]:
+        low, high = outline.window
+        is_near = np.all((boxes[:, 0] <= high) & (boxes[:, 1] >= low), axis=1)
+        near = [outline, *(other for other in compress(outlines, is_near) if other is not outline)]
+        return near, scene.subset(names[frame] for frame in sorted(set().union(*(frames[one.tile] for one in near))))
+
+    finished = list(
+        work.map_each(partial(_finish_tile, folders), map(surround, outlines), "ghosts", total=len(outlines))
+    )
+    if not parquet_files(folders.ghosts):
+        write_table(folders.ghosts / "none.parquet", GHOSTS.empty_table())
+    written = sorted((tile for files, _ in finished for tile in files), key=attrgetter("name"))
+    return written, FusionCounts.sum(counts for _, counts in (*fused, *finished)), spread
 
 
 def _list_contents(further_depths: Path | None, file: Path) -> tuple[list[str], list[str]]:
@@ -82,16 +119,42 @@ def _spill_shard(
 
 
 def _fuse_tile(
-    limits: FusionLimits, folders: FusionFolders, item: tuple[str, FusionInputs]
-) -> tuple[list[TileFile], FusionCounts]:
+    limits: FusionLimits, scratch: Path, item: tuple[str, FusionInputs]
+) -> tuple[_Outline | None, FusionCounts]:
     tile, scene = item
-    table, observations, counts = fuse_tile_with_tracks(scene, folders.scratch / tile, limits)
-    if not table.num_rows:
+    points, observations, counts = fuse_tile_with_tracks(scene, scratch / tile, limits)
+    if not points.num_rows:
+        return None, counts
+    FusedTile(points, observations).save(scratch / tile)
+    places_m = coordinates(points)[:, :2]
+    margin_m = min(MARGIN * float(np.median(numpy_column(points, "depth_m"))), limits.tile_m)
+    return _Outline(tile, np.array([places_m.min(axis=0), places_m.max(axis=0)]), margin_m), counts
+
+
+def _finish_tile(
+    folders: FusionFolders, item: tuple[list[_Outline], FusionInputs]
+) -> tuple[list[TileFile], FusionCounts]:
+    """Writes the first of some tiles, without its ghosts."""
+    (own, *others), scene = item
+    tile = FusedTile.load(folders.scratch / own.tile)
+    around = [FusedTile.load(folders.scratch / other.tile).crop(*own.window) for other in others]
+    found = find_ghosts(tile, around, scene)
+    causes = Counter(found.cause)
+    counts = FusionCounts(
+        drifting=causes[GhostCause.DRIFT],
+        mirrored=causes[GhostCause.MIRROR],
+        moving=causes[GhostCause.VEHICLE],
+        unproven=causes[GhostCause.UNPROVEN],
+    )
+    if causes.keys() - {""}:
+        write_table(folders.ghosts / f"{own.tile}.parquet", tabulate_ghosts(tile, found, scene))
+    tile = remove_ghosts(tile, found, scene)
+    if not tile.points.num_rows:
         return [], counts
-    write_table(folders.observations / f"{tile}.parquet", observations)
+    write_table(folders.observations / f"{own.tile}.parquet", tile.observations)
     crs = scene.transform.crs
     epoch = coordinate_epoch(scene.transform)
-    return write_dataset(folders.points, [in_crs_units(table, crs)], crs, epoch, scene.label), counts
+    return write_dataset(folders.points, [in_crs_units(tile.points, crs)], crs, epoch, scene.label), counts
 
 
 def compile_kernels() -> None:
@@ -104,3 +167,4 @@ def compile_kernels() -> None:
     measure_off_side(pixels, *np.ones((3, len(pixels))))
     errors = PoseCovariances.from_blocks(["a"], [("a", "a", np.eye(6))])
     group_covariances(error_factors(points.jacobian.astype(np.float32)), np.zeros((1, 3), np.int64), errors)
+    find_roofs(np.eye(3), np.arange(3)[None], np.zeros(3))

@@ -50,6 +50,7 @@ from pipeline.stereo.foliage import add_foliage, count_halvings, sweep_foliage
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.record_files import read_record, write_record
 from pipeline.stereo.regions import Region, average_blocks, choose_blocks
+from pipeline.stereo.sparse_ghosts import SparseGhosts
 from pipeline.stereo.sweep import GreyView, search_depths
 from pipeline.stereo.view_selection import ViewPlan
 from pipeline.stereo.views import PinholeView
@@ -108,6 +109,7 @@ class DenseJob:
     map_range_m: float = np.inf  # As `max_range_m`, which is for the points
     options: DenseOptions = DENSE_OPTIONS
     cache: Path | None = None  # Of the run, with the copies of the photos
+    ghosts: SparseGhosts | None = None  # None if the sparse points have none
 
     def subset(self, plans: list[ViewPlan]) -> DenseJob:
         """Only what some photos need."""
@@ -258,7 +260,7 @@ class DenseJob:
     def _write_map(self, plan: ViewPlan, checked: CheckedDepths, whole: CompleteDepths) -> None:
         """Also stores its points, and the shares of its pixels with a depth and with sky."""
         name, view = plan.frame_id, self.views[plan.frame_id]
-        whole = whole.within(view, self.map_range_m)
+        checked, whole = self._follow_ghosts(view, checked, whole.within(view, self.map_range_m))
         inverse = np.where(checked.inverse > 0.0, checked.inverse, whole.sample())
         kept = inverse > 0.0
         if not kept.any():
@@ -290,6 +292,28 @@ class DenseJob:
             points["red"], points["green"], points["blue"] = colour[checked.is_best].T
         filled = np.count_nonzero(bands[0] > 0.0) / bands[0].size
         self._save_points(name, points, filled, 0.0 if sky is None else float(sky.mean()))
+
+    def _follow_ghosts(
+        self, view: PinholeView, checked: CheckedDepths, whole: CompleteDepths
+    ) -> tuple[CheckedDepths, CompleteDepths]:
+        """Without the depths of refuted ghosts, and with the doubt of unproven ones in the sigmas."""
+        if self.ghosts is None:
+            return checked, whole
+        inverse = np.where(checked.inverse > 0.0, checked.inverse, whole.sample())
+        is_known = inverse > 0.0
+        depth_m = 1.0 / inverse[is_known]
+        centre = view.pose.centre
+        offsets_m = view.points(np.argwhere(is_known)[:, ::-1] * STRIDE, depth_m) - centre
+        xyz_m = self.transform.crs_from_enu(centre[None]) + offsets_m @ self.transform.jacobian(centre).T
+        doubt = np.zeros_like(checked.sigma)
+        doubt[is_known] = self.ghosts.measure_doubt(xyz_m, depth_m)
+        if not doubt.any():
+            return checked, whole
+        is_refuted = np.isinf(doubt)
+        doubt[is_refuted] = 0.0
+        sample = np.ix_(*(np.arange(size) // STRIDE for size in whole.inverse.shape))
+        whole = replace(whole, inverse=whole.inverse * ~is_refuted[sample], sigma=np.hypot(whole.sigma, doubt[sample]))
+        return replace(checked, sigma=np.hypot(checked.sigma, doubt)).without(is_refuted), whole
 
     def _save_points(self, name: str, points: AnyArray, filled: float, sky: float) -> None:
         self._save(name, "filled", (filled, sky))

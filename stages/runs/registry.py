@@ -118,7 +118,7 @@ _STAGES = (
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features", "further_depths"),
-        ("points", "points.stac.json", "observations"),
+        ("points", "points.stac.json", "observations", "ghosts"),
         partial(_call, "fuse", "run"),
         optional_inputs=("features", "further_depths"),
         reads_settings=("ingest.crs", "ingest.flight_id", "ingest.geoid", "depth.methods"),
@@ -128,11 +128,12 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        16,
+        17,
         settings.DenseConfig,
-        ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
+        ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "ghosts", "images"),
         ("dense",),
         partial(_call, "dense", "run"),
+        optional_inputs=("ghosts",),
         reads_settings=(
             "ingest.crs", "ingest.geoid", "refine.mode", "depth.methods", "depth.max_range_m", "fuse.tile_m",
         ),

@@ -10,6 +10,7 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
+import pyarrow.parquet as pq
 import pytest
 from scipy.spatial import cKDTree
 
@@ -185,17 +186,24 @@ def test_tiles_that_no_cube_fits_are_refused(small_run: Path) -> None:
 
 
 @pytest.mark.real
-def test_drifting_water_has_the_worst_quality_for_any_tiles_and_jobs(shared: Path, tmp_path: Path) -> None:
+def test_drifting_water_is_left_out_for_any_tiles_and_jobs(shared: Path, tmp_path: Path) -> None:
     """The water is rendered at 599 m and the ground at 600.5 m; the drift puts the water over 3 m off."""
     photos, run = shared / "cases" / "flights" / "river_drifting_foam" / "photos", tmp_path / "run"
     if not photos.is_dir():
         pytest.skip(f"{photos} is missing")
     assert epitransfer("run", "--photos", photos, "--out", run, "--to", "fuse", "--jobs", 1).returncode == 0
     assert "drifting surface" in epitransfer("status", run).stdout.lower()
-    whole, tiled = points_of(run), fused_again(run, f"fuse.tile_m={SMALL_TILE_M}", jobs=2)
-    for table, share in ((whole, 0.99), (tiled, 0.95)):
-        water, worst = np.abs(coordinates(table)[:, 2] - 599.0) > 2.5, table.column("quality").to_numpy() == 4
-        assert water.mean() > 0.3
-        assert worst[water].mean() > share
-        assert worst[~water].mean() < 0.02
+
+    def count_off(table: pa.Table) -> tuple[int, int]:
+        is_off = np.abs(coordinates(table)[:, 2] - 599.0) > 2.5
+        return is_off.sum(), (~is_off).sum()
+
+    def check(points: pa.Table, share: float) -> None:
+        ghosts = pq.read_table(run / "ghosts").group_by(["tile", "ghost", *"xyz"]).aggregate([])
+        (n_missed, n_right), (n_caught, n_lost) = count_off(points), count_off(ghosts)
+        assert n_caught > share * (n_caught + n_missed) > 0.3 * n_right
+        assert n_lost < 0.02 * n_right
+
+    check(points_of(run), 0.99)
+    check(tiled := fused_again(run, f"fuse.tile_m={SMALL_TILE_M}", jobs=2), 0.95)
     assert fused_again(run, f"fuse.tile_m={SMALL_TILE_M}", jobs=1).equals(tiled)

@@ -95,7 +95,7 @@ def test_the_steps_alone_give_true_depths(exact_flight, tmp_path):
     to_fuse = FuseInputs(
         flight, relative, folders.depths, folders.further_depths, outputs.features, depths.facts, transform
     )
-    fused = FusionFolders(work.scratch, tmp_path / "points", tmp_path / "observations")
+    fused = FusionFolders(work.scratch, tmp_path / "points", tmp_path / "observations", tmp_path / "ghosts")
     points = fuse_points(to_fuse, FusionLimits(1, 0.0, 100), fused, work)
     assert len(pq.read_table(fused.points)) == sum(tile.rows for tile in points.tiles) > 500
 

@@ -65,8 +65,16 @@ class FuseFacts(PointFacts):
     seen_too_seldom: int = 0
     thinned: int = 0
     drifting: int = 0
+    mirrored: int | None = None  # None in earlier runs, which kept the drifting points with quality 4
+    moving: int = 0
+    unproven: int = 0
     near_m: float | None = None  # as in `DepthFacts`; the rasters end there
     tile_m: int | None = None
     dense_tile_m: int | None = None
     accuracy: MapAccuracy | None = None
     parts: Sequence[MapPart] = ()  # the largest first
+
+    @property
+    def has_ghosts(self) -> bool:
+        """Whether the table `ghosts` has rows."""
+        return self.mirrored is not None and any((self.mirrored, self.moving, self.drifting, self.unproven))

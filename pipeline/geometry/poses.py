@@ -19,6 +19,8 @@ DRIFT_M, DRIFT_SHARE, DRIFT_HOLDS_S = 0.3, 0.8, 60.0
 LEVER_SIGMA_M = 0.1
 # Stands for the main lens errors among the frames of `PoseCovariances`.
 LENS = ""
+TAG_AGE_S = 3.0**-0.5
+"""A plain tag is the last fix of a receiver that gives one each second. This is the root mean square of its age."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -617,8 +617,8 @@ def _match_by_stated_offset(
     sigma_s = float(np.sqrt(own_s**2 + streams.clock.sigma_s**2 + tick_s**2 / 12.0))
     method = method if stated_s is not None else f"times in the files ({photos.records[0].time_source})"
     match = _clock_match_from_offset(photos, streams, at_ns, sigma_s, method, offset_s, "" if header else doubt)
-    # A computer that names its frames by Unix time gets that from a network or a receiver.
-    is_set_by_hand = not photos.from_log and photos.records[0].time_source != UNIX_NAME
+    # A computer that names its frames by UTC gets that from a network or a receiver.
+    is_set_by_hand = not photos.from_log and photos.records[0].time_source not in (UNIX_NAME, "file name")
     return replace(match, is_guess=own_s == _TRUSTED_SIGMA_S and is_set_by_hand)
 
 

@@ -13,6 +13,7 @@ import numpy as np
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.geometry.arrays import Floats
+from pipeline.geometry.poses import TAG_AGE_S
 from pipeline.georeferencing._clock_steps import (
     FEWEST_FOR_NEW_CLOCK,
     CountedEvent,
@@ -314,6 +315,8 @@ class GeoreferencedPhotos:
     def _test_offset(self, photos: PhotoTimes, one: ClockCandidate, stated_s: float | None) -> ClockCandidate:
         """The content of the photos corrects an offset that neither events nor positions confirm."""
         match = one.match
+        if match.evidence is ClockEvidence.POSITIONS and not photos.from_log and hides_clock_error(one.streams, match):
+            return replace(one, match=replace(match, hidden_s=TAG_AGE_S))
         if match.anchors or photos.from_log or not (stated_s is None or is_rough(photos, stated_s)):
             return one
         streams = select_gimbal(one.streams, None)[0]

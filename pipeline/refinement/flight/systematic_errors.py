@@ -12,7 +12,7 @@ from numpy.typing import ArrayLike
 from pipeline.geometry._motion import choose_velocities, number_sorties
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group
-from pipeline.geometry.poses import DRIFT_HOLDS_S, DRIFT_M, DRIFT_SHARE, LEVER_SIGMA_M, MeasuredPose
+from pipeline.geometry.poses import DRIFT_HOLDS_S, DRIFT_M, DRIFT_SHARE, LEVER_SIGMA_M, TAG_AGE_S, MeasuredPose
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 
 BORESIGHT = ("boresight_yaw_rad", "boresight_pitch_rad", "boresight_roll_rad")
@@ -22,8 +22,6 @@ POSITION = ("position_east_m", "position_north_m", "position_up_m")
 BAROMETER = "barometer_scale"
 STEP = "takeoff_step_m"
 _CLOCK_SIGMA_S = 0.3
-# A plain tag is the last fix of a receiver that gives one each second. This is the root mean square of its age.
-_TAG_AGE_S = 3.0**-0.5
 # The log states one sigma for all that its frames share. No single cause gets more than this share: half the variance.
 _ONE_CAUSE = 0.5**0.5
 _KNOT_EVERY_S = DRIFT_HOLDS_S / 2.0
@@ -132,7 +130,7 @@ def _split_position_errors(
         sorties = np.array([pose.sortie or 0 for pose in poses])
         hidden_s = _measure_hidden_age(velocity, unsteady, sorties, receiver_m[0])
         offset_m = np.hypot(offset_m, hidden_s * velocity.mean(axis=0))
-        delay_s = max(delay_s, np.sqrt(max(_TAG_AGE_S**2 - hidden_s**2, 0.0)))
+        delay_s = max(delay_s, np.sqrt(max(TAG_AGE_S**2 - hidden_s**2, 0.0)))
     return _PositionErrors(delay_s, velocity, unsteady, lever_m, drift_m, offset_m, is_stated)
 
 
@@ -145,7 +143,7 @@ def _measure_hidden_age(velocity_m_s: Floats, unsteady_m_s: Floats, sorties: Int
         [velocity_m_s[rows] - velocity_m_s[rows].mean(axis=0) for rows in rows_by_group(sorties).values()]
     )
     beyond_m2_s2 = np.maximum(np.sum(changes_m_s**2 - (2.0 * unsteady_m_s) ** 2, axis=0), 0.0).sum()
-    return float((_TAG_AGE_S**-2 + beyond_m2_s2 / receiver_m**2) ** -0.5)
+    return float((TAG_AGE_S**-2 + beyond_m2_s2 / receiver_m**2) ** -0.5)
 
 
 def _stack(errors: Sequence[_Error], n: int) -> tuple[list[str], Floats, Floats]:

@@ -32,7 +32,8 @@ class _VoteRule:
 
 
 # Half of the middles also agree below some undercut cliffs, so they alone are never enough.
-_BY_PATCHES, _BY_ROOFS = _VoteRule(0.005, 0.25, 0.15), _VoteRule(0.01, np.inf, 0.5)
+_BY_PATCHES = _VoteRule(0.005, 0.25, 0.15)
+_BY_ROOFS = _VoteRule(0.01, np.inf, 0.5)
 _FEWEST_VOTES = 5
 _HIDDEN_SHARE = 0.8
 # So many points vote in a square whose edge is half the depth.

@@ -18,6 +18,10 @@ from pipeline.geometry.groups import rows_by_group, sum_by_group
 
 # A thinner body is a piece of a wall.
 _NARROWEST_M, _WIDEST_M = 0.3, 5.0
+# The roof of a sunk vehicle is really about so far above the ground.
+_VEHICLE_M = 2.0
+# The sine of the angle by which its rays go down. Along flatter ones, a wrong depth hardly changes a height.
+_LEAST_DESCENT = 0.3
 # The places of photos are on one line if their width is below this share of their length, or of the depth.
 _STRAIGHT = 0.1
 # A body stands still if this share of its points is seen from beside that line.
@@ -70,8 +74,10 @@ def _measure_floor(seen: SeenPoints, bodies: Bodies, is_ground: Bools) -> Floats
 def _measure_unproven(seen: SeenPoints, bodies: Bodies, is_ground: Bools, is_deep: Bools) -> Floats:
     """(m,) the distance from the ground of narrow bodies that one line sees, if they are deep or clear of it."""
     is_open = bodies.is_small & (bodies.width_m < _WIDEST_M)
+    is_open &= bodies.mean((seen.centres[seen.ref, 2] - seen.xyz[:, 2]) / bodies.range_m) > _LEAST_DESCENT
     is_open &= bodies.mean(_is_seen_from_beside(seen, is_open[bodies.body])) < _PROVEN_SHARE
-    rows, ground = np.flatnonzero(is_open[bodies.body]), np.flatnonzero(is_ground)
+    rows = np.flatnonzero(is_open[bodies.body])
+    ground = np.flatnonzero(is_ground)
     rise_m, relief_m, smooth_share, east, north = np.zeros((5, len(seen.xyz)))
     if len(ground) <= _AROUND or not len(rows):
         return rise_m
@@ -89,7 +95,7 @@ def _measure_unproven(seen: SeenPoints, bodies: Bodies, is_ground: Bools, is_dee
     is_many = bodies.size >= _FEW_POINTS
     is_surrounded = np.hypot(bodies.mean(east), bodies.mean(north)) < _ONE_SIDED
     is_unproven = (is_clear & (is_many | is_surrounded)) | (is_deep & is_many)
-    return np.asarray(np.abs(rise_m) * is_unproven[bodies.body])
+    return np.asarray(np.where(rise_m < 0.0, _VEHICLE_M - rise_m, rise_m) * is_unproven[bodies.body])
 
 
 def _is_seen_from_beside(seen: SeenPoints, is_wanted: Bools) -> Bools:
@@ -158,6 +164,7 @@ def _look_from(seen: SeenPoints, photo: int, shown: Ints) -> tuple[Floats, Float
     right, down, depth_m = rotation.T @ seen.xyz.T - (seen.centres[photo] @ rotation)[:, None]
     inverse = 1.0 / np.where(depth_m > 0.0, depth_m, 1.0)
     places = np.array([right * inverse, down * inverse])
-    low, high = places[:, shown].min(axis=1, keepdims=True), places[:, shown].max(axis=1, keepdims=True)
+    low = places[:, shown].min(axis=1, keepdims=True)
+    high = places[:, shown].max(axis=1, keepdims=True)
     across, along = np.abs(2.0 * places - low - high) / np.maximum(high - low, 1e-9)
     return np.column_stack([*places, inverse]), np.where(depth_m > 0.0, np.maximum(across, along), np.inf)

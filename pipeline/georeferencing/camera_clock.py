@@ -188,6 +188,11 @@ def find_clock_matches(
         return _check_clock_matches(photos, streams, [exact], None)
     has_seconds = stated_s is not None and not is_time_zone(photos, stated_s)
     prior = expect_offset(photos, stated_s, known_s)
+    has_tags = all(record.position for record in photos.records)
+    if has_seconds and stated_s is not None and is_rough(photos, stated_s) and has_tags and streams.events:
+        # It may be nearer to the next event than to the right one. The positions know better.
+        has_seconds = False
+        prior = expect_offset(photos, None, known_s)
     prior = (prior[0], float(np.hypot(prior[1], streams.clock.sigma_s))) if prior and streams.clock else None
     found, reasons = _match_by_streams(photos, streams, prior, is_stated=has_seconds or known_s is not None)
     if any(not match.is_ambiguous for match in found):

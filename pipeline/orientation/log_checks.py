@@ -134,7 +134,7 @@ def _is_small_object(found: Orientation) -> bool:
     """Whether a phone was carried within the error of its receiver. Its positions then say nothing about the map."""
     flight = found.flight
     placed = {name: pose for name, pose in flight.logged_poses.items() if np.isfinite(pose.centre).all()}
-    is_plain = all(flight.photo_tags[name].has_plain_gnss for name in placed)
+    is_plain = all(name in placed and flight.photo_tags[name].has_plain_gnss for name in flight.first_poses)
     looks_ahead = np.median(stack_poses(flight.first_poses).rotation[:, 2, 2]) > -np.sin(CARRIED_RAD)
     spread_m = np.linalg.norm(stack_poses(placed).centre.std(axis=0))
     error_m = np.median([pose.common.position_m[0] for pose in placed.values()])

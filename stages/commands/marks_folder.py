@@ -62,7 +62,8 @@ def mark_run(run: Path, points: str, out: Path, *, crs: str | None = None, jobs:
     with local_executor(jobs) as executor:
         work = _Marking(executor, ProgressReporter())
         marked = mark_survey(survey, site, work)
-        judgement, found = judge_map(RunFolder(run)), _summarize(marked)
+        judgement = judge_map(RunFolder(run))
+        found = _summarize(marked)
         page = render_marks_page(marked, images, run.absolute(), judgement)
         with new_folder(out) as folder:
             if marked.browsed:

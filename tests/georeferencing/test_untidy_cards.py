@@ -79,6 +79,13 @@ def test_every_photo_is_right_after_the_hints(seed, kind, events, shape, n_hints
 
 
 @pytest.mark.slow
+def test_tags_find_the_right_event_where_a_rough_offset_is_nearer_to_the_next():
+    card = Card.draw(951)
+    assert (card.kind, card.events[-1]) == ("tagged", "rough offset")
+    assert judge_card(card).right == len(card.photos)
+
+
+@pytest.mark.slow
 def test_the_log_of_an_earlier_flight_with_the_same_timer_is_refused():
     card = Card.draw(1, "bare", ["triggers by timer", "log of an earlier flight"], "grid")
     outcome = judge_card(replace(card, logs=card.logs[-1:]))

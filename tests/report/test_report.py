@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pyarrow.parquet as pq
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -608,7 +609,8 @@ def test_the_worst_places_include_those_that_are_not_typical(small_run: Path) ->
 def test_the_answer_has_the_horizontal_error_of_a_typical_point(small_run: Path) -> None:
     records = RunFolder(small_run).manifest["stages"]
     told_m = records["fuse"]["facts"]["accuracy"]["horizontal_m"]
-    tables = PointDataset(small_run / "points").tables()
+    ghosts = pq.read_table(small_run / "ghosts")["x"]
+    tables = (one.filter(~np.isin(one["x"], ghosts)) for one in PointDataset(small_run / "points").tables())
     sigma_m = np.concatenate([np.hypot(table["sigma_x_m"], table["sigma_y_m"]) for table in tables])
     assert told_m == pytest.approx(np.median(sigma_m), rel=1e-6)
     facts = {"accuracy": {**EXPECTED["fuse"]["facts"]["accuracy"], "horizontal_m": 1.234}}

@@ -27,7 +27,7 @@ def is_fit(row: _Row) -> bool:
 def judge_cut(rows: Sequence[_Row]) -> Judgement:
     """That of the worst flight. It lists them all, and names the version that cuts them."""
     tested = [row for row in rows if row["accepted"] is not None]
-    # The limits of some flights say nothing of the others.
+    # The limits of some flights do not hold for the others.
     is_decided = len(tested) == len(rows) or not all(row["accepted"] for row in tested)
     unfit = [name_flight(row) for row in rows if not is_fit(row)]
     return Judgement(

@@ -125,7 +125,8 @@ def pierce_triangles(view: Floats, triangles: Ints, is_ignored: Bools, ends: Int
     the height in a plan. Triangles with an ignored corner do not count.
     """
     side = int(np.sqrt(len(ends))) + 1
-    low, high = view[ends, :2].min(axis=0), view[ends, :2].max(axis=0)
+    low = view[ends, :2].min(axis=0)
+    high = view[ends, :2].max(axis=0)
     in_cells = (view - (*low, 0.0)) * (*((side - 0.01) / np.maximum(high - low, 1e-3)), 1.0)
     cell = in_cells[ends, :2].astype(np.int64) @ (1, side)
     order = np.argsort(cell)
@@ -150,13 +151,16 @@ def _find_nearest_triangles(
         bx, by = view[b, 0], view[b, 1]
         cx, cy = view[c, 0], view[c, 1]
         area = (bx - ax) * (cy - ay) - (cx - ax) * (by - ay)
-        left, right = max(int(min(ax, bx, cx)), 0), min(int(max(ax, bx, cx)), side - 1)
-        top, bottom = max(int(min(ay, by, cy)), 0), min(int(max(ay, by, cy)), side - 1)
+        left = max(int(min(ax, bx, cx)), 0)
+        right = min(int(max(ax, bx, cx)), side - 1)
+        top = max(int(min(ay, by, cy)), 0)
+        bottom = min(int(max(ay, by, cy)), side - 1)
         if area == 0.0 or left > right:
             continue
         for row in range(top, bottom + 1):
             for ray in range(starts[row * side + left], starts[row * side + right + 1]):
-                x, y = view[ends[ray], 0] - ax, view[ends[ray], 1] - ay
+                x = view[ends[ray], 0] - ax
+                y = view[ends[ray], 1] - ay
                 of_b = (x * (cy - ay) - (cx - ax) * y) / area
                 of_c = ((bx - ax) * y - x * (by - ay)) / area
                 if of_b > 0.0 and of_c > 0.0 and of_b + of_c < 1.0:

@@ -17,13 +17,11 @@ from pyarrow import feather
 from pipeline.flight import numpy_column
 from pipeline.fusion.bodies import GAP, SeenPoints, find_roofs, join_bodies
 from pipeline.fusion.mirrors import find_mirror_images
-from pipeline.fusion.observations import FusionInputs
+from pipeline.fusion.observations import FusionInputs, read_picture
 from pipeline.fusion.vehicles import find_moving_points
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Floats, Singles
 from pipeline.geometry.cameras import Camera
-from pipeline.images.cache import read_preview
-from pipeline.images.reading import read_colour
 from pipeline.points.geoparquet import COVARIANCE, coordinates
 from pipeline.points.selection import WORST_QUALITY
 from schemas import GHOSTS
@@ -129,9 +127,7 @@ def _gather(tiles: Sequence[FusedTile], scene: FusionInputs) -> SeenPoints:
 
 def _read_grey(scene: FusionInputs, photo: int) -> tuple[Singles, Camera]:
     name = list(scene.flight.refined_poses)[photo]
-    image = scene.flight.images[name]
-    picture = read_colour(image) if scene.cache is None else read_preview(image, scene.cache)
-    grey = cv2.cvtColor(picture, cv2.COLOR_RGB2GRAY).astype(np.float32)
+    grey = cv2.cvtColor(read_picture(scene, name), cv2.COLOR_RGB2GRAY).astype(np.float32)
     blurred = np.asarray(cv2.GaussianBlur(grey, (0, 0), _BLUR_PX), np.float32)
     return blurred, scene.flight.cameras[name].resize(*grey.shape[::-1])
 

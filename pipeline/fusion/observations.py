@@ -164,10 +164,16 @@ def _of_frame(
         )
 
 
+def read_picture(scene: FusionInputs, frame: str) -> Bytes:
+    """A frame in red, green and blue; its small copy if there is a cache."""
+    image = scene.flight.images[frame]
+    return read_colour(image) if scene.cache is None else read_preview(image, scene.cache)
+
+
 def _colours(scene: FusionInputs, frame: str, pixels: Floats) -> Bytes:
     """(n, 3) red, green and blue at pixels (n, 2) of a frame."""
-    image, camera = scene.flight.images[frame], scene.flight.cameras[frame]
-    picture = read_colour(image) if scene.cache is None else read_preview(image, scene.cache)
+    camera = scene.flight.cameras[frame]
+    picture = read_picture(scene, frame)
     sides = zip(pixels.T, (camera.width, camera.height), picture.shape[1::-1], strict=True)
     column, row = (np.clip(((at + 0.5) * (size / whole)).astype(np.int64), 0, size - 1) for at, whole, size in sides)
     return picture[row, column]

@@ -22,7 +22,7 @@ from pipeline.orientation.placement import fit_placement
 from pipeline.orientation.vertical import VerticalClues
 from pipeline.readers.photos.pose_accuracy import CONSUMER
 
-# With fewer photos, a step cannot be told from single wrong positions.
+# With fewer photos, a step looks like single wrong positions.
 _FEWEST_PHOTOS = 3
 # Two flights of a plain receiver differ by up to this much.
 _USUAL_STEP_M = 2.0 * CONSUMER.vertical_m

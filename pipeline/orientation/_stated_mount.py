@@ -50,7 +50,7 @@ class MountCheck:
         )
 
     def apply(self, flight: LoggedFlight) -> LoggedFlight:
-        """One wrong angle is corrected. With several, the mount says nothing of what the flight leaves open either."""
+        """One wrong angle is corrected. With several, no angle is trusted, and the photos give the attitudes."""
         stated_from_true = enu_from_cam(*np.array(self.stated.angles_rad)).T @ enu_from_cam(*self.angles_rad)
 
         def correct(frame: Frame) -> Frame:

@@ -40,7 +40,7 @@ _TURN_RATE = ("turn_east_deg_s", "turn_north_deg_s", "turn_up_deg_s")
 TURN = ("turn_right_deg", "turn_down_deg", "turn_forward_deg")
 _SIGMA_POSITION = ("sigma_east_m", "sigma_north_m", "sigma_up_m")
 _SIGMA_GIMBAL = ("sigma_yaw_deg", "sigma_pitch_deg", "sigma_roll_deg")
-OFFSET_SIGMAS = ("sigma_delay_s", "own_sigma_delay_s", "sigma_lever_arm_m")
+OFFSET_SIGMAS = ("sigma_delay_s", "own_sigma_delay_s", "sigma_lever_arm_m", "sigma_drift_m")
 # Positions with a smaller sigma were corrected.
 _RTK_M = 0.5
 _SIGMA_UNITS = np.repeat([1.0, np.radians(1.0)], 3)

@@ -111,5 +111,12 @@ FRAMES = TableSchema(
             "1",
             nullable=True,
         ),
+        float64(
+            "sigma_drift_m",
+            "m",
+            "One sigma by which the receiver's fixes wander on each level axis, measured by its own velocities. "
+            "Null if the log does not show it.",
+            nullable=True,
+        ),
     ),
 )

@@ -24,7 +24,7 @@ from pipeline.engine.tables import parquet_files
 from pipeline.flight import Flight, numpy_columns, split_by_pair
 from pipeline.fusion._error_parts import label_datum
 from pipeline.geodesy.conversion_record import check_same_conversion
-from pipeline.geodesy.crs import FrameTransform, MetricTransform, coordinate_epoch
+from pipeline.geodesy.crs import MetricTransform, coordinate_epoch
 from pipeline.geodesy.map_datum import map_geoid
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Floats
@@ -84,8 +84,9 @@ def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:
         raise _nothing_found(context)
     times = {name: job.flight.time_ns.get(name) for name in job.flight.pose_covariances.index}
     folder = context.output_path("dense") / DENSE_POINTS
-    label = label_datum(context.label_points(), job.flight.pose_covariances.datum, _transform_of_points(context))
-    write = partial(_write_tile, folder, job.scratch, job.transform, times, label)
+    transform = _transform_of_points(context)
+    label = label_datum(context.label_points(), job.flight.pose_covariances.datum, transform)
+    write = partial(_write_tile, folder, job.scratch, transform, times, label)
     rows = sum(context.map(write, sorted(by_tile.values(), key=len, reverse=True), shard=1, label="tiles"))
     shutil.rmtree(job.scratch)
     return _summarize(context, job, plans, yields, rows)
@@ -134,8 +135,9 @@ def _transform_of_points(context: Context) -> MetricTransform:
     """The conversion that the sparse points have."""
     facts = load_map_facts(context)
     geoid = map_geoid(context.setting("ingest.geoid"), facts)
-    check_same_conversion(context.facts_of(FuseFacts).conversion, geoid)
-    return MetricTransform(run_transform(context.setting("ingest.crs"), geoid, facts))
+    fused = context.facts_of(FuseFacts)
+    check_same_conversion(fused.conversion, geoid)
+    return MetricTransform(run_transform(context.setting("ingest.crs"), geoid, facts), fused.conversion_sigma_m)
 
 
 def _read_seeds(flight: Flight, depths: Path, method: str) -> dict[tuple[str, str], Floats]:
@@ -172,14 +174,14 @@ def _run_step(step: Callable[[DenseJob, ViewPlan], Result], items: Sequence[tupl
 def _write_tile(
     folder: Path,
     scratch: Path,
-    transform: FrameTransform,
+    transform: MetricTransform,
     time_ns: Mapping[str, int | None],
     label: FlightLabel,
     tiles: Sequence[Sequence[TileShare]],
 ) -> int:
     (shares,) = tiles
     with finished_file(folder / f"{shares[0].tile}.parquet", scratch) as path:
-        return write_tile(path, shares, transform.crs, time_ns, coordinate_epoch(transform), label)
+        return write_tile(path, shares, transform.crs, time_ns, coordinate_epoch(transform), label, transform.sigma_m)
 
 
 def _summarize(

@@ -37,7 +37,7 @@ def run(config: FuseConfig, context: Context) -> str:
     context.record_facts(FuseFacts(map_datum=load_map_facts(context).map_datum, dense_tile_m=dense_tile_m))
     context.record_facts(points.facts)
     if isinstance(inputs.crs_from_enu, CrsTransform):
-        for warning in map_warnings(inputs.crs_from_enu, rerun_command("fuse"), load_control_conversion(context)):
+        for warning in map_warnings(inputs.crs_from_enu, rerun_command("fuse"), inputs.control_conversion):
             context.warn(warning)
     return _summarise(points, MetricTransform(inputs.crs_from_enu).crs.name)
 
@@ -54,6 +54,7 @@ def _load(context: Context) -> FuseInputs:
         method=context.setting("depth.methods")[0],
         label=context.label_points(),
         separate_parts=context.facts_of(RefineFacts).separate_parts,
+        control_conversion=load_control_conversion(context),
     )
 
 

@@ -25,8 +25,8 @@ from stages.runs.settings import SurfaceConfig
 from stages.runs.surfaces import (
     MARGIN_M,
     SITE_FILE,
+    build_surface,
     load_all_photos,
-    load_depth_maps,
     load_posed_photos,
     load_product_points,
     load_transform,
@@ -41,7 +41,7 @@ def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_P
     folder, output = DeclaredRun(context), context.empty_output(PRODUCTS["surface"])
     whole, near = load_product_points(folder, replace(options, max_quality=None), MARGIN_M)
     points = select_quality(whole, options.max_quality)
-    surface = Surface.build(points, context, ArrayStore((output,)), load_depth_maps(folder, whole))
+    surface = build_surface(folder, whole, points, ArrayStore((output,)), context)
     outside_share = 0.0
     # The surface of a wall or a room has no site around it.
     with suppress(EmptyResultError):

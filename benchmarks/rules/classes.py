@@ -18,12 +18,12 @@ from benchmarks.flights.flight_data import PROJECT
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from pipeline.classes.class_map import build_classes
 from pipeline.classes.codes import NOISE, VEGETATION, PointClass
-from pipeline.classes.features import measure_greenness
 from pipeline.classes.footprints import save_footprints
 from pipeline.classes.options import CLASS_OPTIONS, ClassOptions
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.work import Work
+from pipeline.points.colours import measure_greenness
 from stages.runs.results import load_points
 from stages.runs.surfaces import open_surface
 

@@ -73,7 +73,9 @@ def _map_case(out: Path, case: _Case) -> dict[str, object]:
         "two": np.mean(sigmas < 2.0, axis=0),
     }
     row |= {f"{name} {axis}": float(values[k]) for name, values in by_axis.items() for k, axis in enumerate("xyz")}
-    return row | {"verdict": RunFolder(folder / "run").judgement.verdict.value}
+    scale, scale_sigma = flight.measure_scale(folder / "run")
+    verdict = RunFolder(folder / "run").judgement.verdict.value
+    return row | {"scale": scale, "scale sigma": scale_sigma, "verdict": verdict}
 
 
 def _summarize(name: str, rows: pd.DataFrame) -> str:
@@ -81,14 +83,17 @@ def _summarize(name: str, rows: pd.DataFrame) -> str:
     cells = [name, str(len(rows))]
     cells += [f"{100.0 * rows[f'{share} {axis}'].mean():.0f}" for share in ("one", "two") for axis in "xyz"]
     cells += [f"{rows[f'{size} {axis}'].median():.3f}" for size in ("error", "sigma") for axis in "xyz"]
+    cells += [f"{100.0 * np.mean(rows.scale.abs() < k * rows['scale sigma']):.0f}" for k in (1, 2)]
     return f"| {' | '.join(cells)} |"
 
 
 def _print_table(rows: pd.DataFrame) -> None:
     mapped = rows[rows.exit == 0]
     headings = [f"{what} {axis}" for what in ("1 sigma %", "2 sigma %", "error m", "sigma m") for axis in "xyz"]
-    print(f"| flights | number | {' | '.join(headings)} |\n{'|---' * 14}|")
+    headings += ["scale: 1 sigma %", "2 sigma %"]
+    print(f"| flights | number | {' | '.join(headings)} |\n{'|---' * 16}|")
     print(_summarize("all", mapped))
+    print(_summarize("strips", mapped[mapped.layout == "strip"]))
     for (has_rtk, layout), some in mapped.groupby(["has_rtk", "layout"]):
         print(_summarize(f"{'RTK' if has_rtk else 'plain'}, {layout}", some))
     for log_format, some in mapped.groupby("log_format"):

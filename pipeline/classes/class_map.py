@@ -15,11 +15,12 @@ from pyproj import CRS
 
 from pipeline.classes.codes import NO_CLASS, PointClass
 from pipeline.classes.cover import judge_cover
-from pipeline.classes.features import CellFeatures, measure_greenness
+from pipeline.classes.features import CellFeatures
 from pipeline.classes.options import CLASS_OPTIONS, ClassOptions
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Singles
+from pipeline.points.colours import measure_greenness
 from pipeline.points.geoparquet import coordinates
 from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.grid import Grid

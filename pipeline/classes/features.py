@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 import cv2
 import numpy as np
-import pyarrow as pa
 
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
+from pipeline.points.colours import COLOURS, DARK, compute_excess_green
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import Grid
@@ -19,9 +19,6 @@ from pipeline.rasters.ground import GROUND_M
 from pipeline.rasters.surface import Surface
 from pipeline.rasters.terrain import TerrainModel
 
-COLOURS = ("red", "green", "blue")
-# Added to the sum of the colours, so that the noise of a shadow is no colour.
-_DARK = 30.0
 # Along the longer side of the terrain.
 _SAMPLE_CELLS = 200
 
@@ -54,7 +51,7 @@ class CellFeatures:
         parts = _read_points(surface.points, window)
         means = average_cells(window, parts, 9, Layer.HIGHEST, GROUND_M)[2]
         up_m, east_m, north_m, sigma_m, bright, bright2, *colours = means
-        greenness = _excess_green(*colours)
+        greenness = compute_excess_green(*colours)
         crown_m, sigma_crown_m = surface.overview.read_crowns(window)
         return cls(
             cell_m=float(window.cell * units[0]),
@@ -108,16 +105,6 @@ def _read_points(points: PointDataset, window: Grid) -> Iterator[tuple[Ints, Any
         cell, inside = window.cell_numbers(xyz)
         east_m, north_m, up_m = ((xyz - corner) * units).T
         sigma_m, *colours = (table.column(name).to_numpy() for name in ("sigma_local_m", *COLOURS))
-        bright = np.log(np.sum(colours, axis=0, dtype=np.float64) + _DARK)
+        bright = np.log(np.sum(colours, axis=0, dtype=np.float64) + DARK)
         values = np.array([up_m, east_m, north_m, sigma_m, bright, bright**2, *colours]).compress(inside, axis=1)
         yield cell, values[3], values
-
-
-def measure_greenness(table: pa.Table) -> Singles:
-    """(n,) the greenness of points."""
-    return _excess_green(*(table.column(name).to_numpy().astype(np.float32) for name in COLOURS))
-
-
-def _excess_green(red: AnyArray, green: AnyArray, blue: AnyArray) -> Singles:
-    """The excess green index (ExG); 0 for grey."""
-    return np.asarray((2.0 * green - red - blue) / (red + green + blue + _DARK), np.float32)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from math import inf
 
 from pipeline.engine.rules import rule
+from pipeline.points.colours import LEAF_GREENNESS
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +38,7 @@ class ClassOptions:
     # Vans and walls are narrower.
     narrowest_building_m: float = rule(2.5, off=0.0)
     # Leaves are greener, also in the shade.
-    least_greenness: float = rule(0.06, off=inf)
+    least_greenness: float = rule(LEAF_GREENNESS, off=inf)
     # Bare trees, autumn trees and those in infrared photos are not green. They are higher than a van,
     lowest_tree_m: float = rule(2.75, off=inf)
     # and wider than a mast or a wall.

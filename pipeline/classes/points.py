@@ -10,8 +10,8 @@ import pyarrow as pa
 
 from pipeline.classes.class_map import ClassMap
 from pipeline.classes.codes import PointClass
-from pipeline.classes.features import COLOURS
 from pipeline.geometry.arrays import AnyArray, Bools, Singles
+from pipeline.points.colours import COLOURS
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import ReprojectedPoints
 from pipeline.points.selection import SelectedPoints

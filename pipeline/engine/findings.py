@@ -535,7 +535,7 @@ def list_refuted_errors(facts: RunFacts) -> set[str]:
 def _list_own_causes(facts: RunFacts) -> Iterator[str]:
     """What else may have caused a difference between the map and the reference."""
     found = facts.score.registration or MapRegistration()
-    if rough := facts.score.rough_conversion:
+    if (rough := facts.score.rough_conversion) and rough.grids:
         yield f"The reference was converted without the grid {list_first(rough.grids)}, which may explain a shift"
     if facts.score.is_terrain and found.up_m and found.up_m.value > 0.0:
         yield "A crop or snow on all of the open ground would also lift the map"

@@ -15,7 +15,6 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from scipy.spatial import cKDTree
 
-from pipeline.classes.features import measure_greenness
 from pipeline.classes.options import CLASS_OPTIONS
 from pipeline.classes.points import CLASS_COLUMNS, Classifier, leave_unclassified
 from pipeline.engine.tables import open_dataset, table_errors
@@ -27,6 +26,7 @@ from pipeline.geodesy.crs import FrameTransform, MetricTransform
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from pipeline.geometry.groups import starts_group
 from pipeline.geometry.planes import fit_normals
+from pipeline.points.colours import measure_greenness
 from pipeline.points.geoparquet import COVARIANCE, PointDataset, coordinates, covariances
 from pipeline.readers.lidar.decoding import run_decoder, sample_covariances
 from pipeline.readers.lidar.tiles import LidarTile

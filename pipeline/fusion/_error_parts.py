@@ -42,7 +42,7 @@ def label_datum(label: FlightLabel, datum: DatumCovariance | None, transform: Me
     if datum is None:
         return label
     in_crs = datum.convert(transform.native.crs_from_enu(datum.centre), transform.jacobian(datum.centre))
-    return replace(label, datum=in_crs.to_json())
+    return replace(label, datum=in_crs.add_shift(np.square(transform.sigma_m)).to_json())
 
 
 def sample_points(points: PointDataset) -> pa.Table:

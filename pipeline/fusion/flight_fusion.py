@@ -31,7 +31,7 @@ from pipeline.geodesy.crs import coordinate_epoch
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.poses import PairPoses, PoseCovariances
 from pipeline.geometry.tracks import distinct_pixels
-from pipeline.points.geoparquet import coordinates, in_crs_units, write_dataset
+from pipeline.points.geoparquet import add_shift_error, coordinates, in_crs_units, write_dataset
 from pipeline.points.stac import TileFile
 from schemas import GHOSTS
 
@@ -154,7 +154,8 @@ def _finish_tile(
     write_table(folders.observations / f"{own.tile}.parquet", tile.observations)
     crs = scene.transform.crs
     epoch = coordinate_epoch(scene.transform)
-    return write_dataset(folders.points, [in_crs_units(tile.points, crs)], crs, epoch, scene.label), counts
+    points = add_shift_error(in_crs_units(tile.points, crs), np.square(scene.transform.sigma_m))
+    return write_dataset(folders.points, [points], crs, epoch, scene.label), counts
 
 
 def compile_kernels() -> None:

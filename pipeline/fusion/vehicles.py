@@ -32,6 +32,8 @@ _AROUND = 48
 _FEW_POINTS, _ONE_SIDED = 10, 0.7
 # A deep body lies below all ground within this share of the depth. It is buried if this share of it has a roof.
 _REACH, _ROOFED_SHARE = 0.3, 0.15
+# Rays with a smaller descent may reach below a roof from the side, as they do below a table.
+_STEEP_DESCENT = 0.5**0.5
 # A sunk body has so many points, and this share of them is seen through the ground.
 _FEWEST_SUNK, _SUNK_SHARE = 3, 0.3
 # In half the size of the box around the points that a photo shows.
@@ -57,7 +59,13 @@ def find_moving_points(seen: SeenPoints, bodies: Bodies, roof_m: Floats, is_grou
     is_absent = bodies.mean(_count_absences(seen, bodies, np.flatnonzero(is_suspect))) >= _LEAST_ABSENCES
     is_sunk = bodies.mean(_is_seen_through_ground(seen, bodies, is_ground)) >= _SUNK_SHARE
     is_buried = is_deep & (bodies.mean(np.isfinite(roof_m)) >= _ROOFED_SHARE)
+    is_buried &= _measure_descent(seen, bodies) > _STEEP_DESCENT
     return MovingPoints((is_absent | is_sunk | is_buried)[bodies.body], off_ground_m)
+
+
+def _measure_descent(seen: SeenPoints, bodies: Bodies) -> Floats:
+    """(b,) the sine of the angle by which the rays to each body go down."""
+    return bodies.mean((seen.centres[seen.ref, 2] - seen.xyz[:, 2]) / bodies.range_m)
 
 
 def _measure_floor(seen: SeenPoints, bodies: Bodies, is_ground: Bools) -> Floats:
@@ -74,7 +82,7 @@ def _measure_floor(seen: SeenPoints, bodies: Bodies, is_ground: Bools) -> Floats
 def _measure_unproven(seen: SeenPoints, bodies: Bodies, is_ground: Bools, is_deep: Bools) -> Floats:
     """(m,) the distance from the ground of narrow bodies that one line sees, if they are deep or clear of it."""
     is_open = bodies.is_small & (bodies.width_m < _WIDEST_M)
-    is_open &= bodies.mean((seen.centres[seen.ref, 2] - seen.xyz[:, 2]) / bodies.range_m) > _LEAST_DESCENT
+    is_open &= _measure_descent(seen, bodies) > _LEAST_DESCENT
     is_open &= bodies.mean(_is_seen_from_beside(seen, is_open[bodies.body])) < _PROVEN_SHARE
     rows = np.flatnonzero(is_open[bodies.body])
     ground = np.flatnonzero(is_ground)

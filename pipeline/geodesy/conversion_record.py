@@ -12,19 +12,18 @@ from pyproj import CRS
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import Conversion, Json, RoughConversion
-from pipeline.geodesy.crs import CrsTransform
+from pipeline.geodesy.crs import CrsTransform, FrameTransform
 from pipeline.geodesy.enu import AUTO_DATUM
 from pipeline.geodesy.map_datum import frame_at
-from pipeline.geodesy.operations import grids_command
+from pipeline.geodesy.operations import UNSTATED_M, grids_command
 from pipeline.geodesy.units import horizontal_part
 from pipeline.geodesy.vertical_datums import GeoidSetting, describe_heights, find_foreign_area
+from pipeline.geometry.arrays import Floats
 
 # The key of the conversion of a positions file in the metadata of its log.
 CONVERSION = "conversion"
 # Versions of PROJ agree much better than this.
 _SAME_M = 0.01
-# The accuracy of a conversion that states none, such as one with the geoid of another datum.
-_UNSTATED_M = 1.0
 
 
 def rerun_command(stage: str) -> str:
@@ -97,18 +96,39 @@ def conversion_warnings(transform: CrsTransform, again: str, control: Conversion
 
 
 def find_rough_conversion(transform: CrsTransform, control: Conversion | Json | None = None) -> RoughConversion | None:
-    """The error that missing grids leave in a conversion; None if it lacks none. See `conversion_warnings`."""
+    """The error of a datum shift, and of a geoid that stands in for another; None if a conversion is exact.
+
+    Errors cancel on the way back to the datums of `control`.
+    """
     control = None if control is None else Conversion.of(control)
-    in_plan = [] if shares_datum(transform.crs, control) else [transform.operation]
-    geoids = () if control and control.height_datum == transform.crs_datum else transform.geoids
-    in_height = [geoid.operation(transform.frame) for geoid in geoids]
-    level_m, up_m = (
-        math.hypot(*(one.accuracy_m or _UNSTATED_M for one in operations if one.missing_grids))
-        for operations in (in_plan, in_height)
-    )
-    grids = [grid for operation in (*in_plan, *in_height) for grid in operation.missing_grids]
+    level_m = up_m = 0.0
+    grids: list[str] = []
+    if not shares_datum(transform.crs, control):
+        level_m = transform.operation.shift_error_m
+        grids += transform.operation.missing_grids
+    for geoid in () if control and control.height_datum == transform.crs_datum else transform.geoids:
+        operation = geoid.operation(transform.frame)
+        grids += operation.missing_grids
+        if geoid.is_borrowed(transform.frame):
+            up_m = math.hypot(up_m, UNSTATED_M)
+        elif operation.missing_grids:
+            up_m = math.hypot(up_m, operation.accuracy_m or UNSTATED_M)
+    if not (level_m or up_m):
+        return None
     # EPSG states the accuracy of a position, which has two axes.
-    return RoughConversion(grids=[*dict.fromkeys(grids)], sigma_m=[level_m / math.sqrt(2.0), up_m]) if grids else None
+    return RoughConversion(grids=[*dict.fromkeys(grids)], sigma_m=[level_m / math.sqrt(2.0), up_m])
+
+
+def estimate_conversion_error(transform: FrameTransform, control: Conversion | Json | None) -> Floats:
+    """(3,) sigmas of x, y and z on the whole way to a map: from `control`, if there is one, and then to its CRS, m."""
+    if not isinstance(transform, CrsTransform):
+        return np.zeros(3)
+    legs = [find_rough_conversion(transform, control)]
+    if control is not None:
+        surveyed = _repeat(Conversion.of(control), transform.geoid)
+        legs.append(find_rough_conversion(surveyed, record_conversion(transform)))
+    level_m, up_m = np.linalg.norm([leg.sigma_m if leg else (0.0, 0.0) for leg in legs], axis=0)
+    return np.array([level_m, level_m, up_m])
 
 
 def map_warnings(transform: CrsTransform, again: str, control: Conversion | Json | None) -> Iterator[str]:

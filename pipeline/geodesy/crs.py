@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Self
@@ -161,6 +162,8 @@ class MetricTransform:
     """A transform to the grid of a projected CRS, but in metres whatever its units are, as covariances need it."""
 
     native: FrameTransform
+    # Of x, y and z, m: the error of the conversion itself, which shifts the whole map
+    sigma_m: Sequence[float] = (0.0, 0.0, 0.0)
 
     @property
     def crs(self) -> CRS:

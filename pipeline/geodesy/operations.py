@@ -35,6 +35,11 @@ AREA_MARGIN_DEG = 6.0
 # Datums of satellite networks lie within this distance of WGS 84. Some others have the same ellipsoid.
 _MODERN_SHIFT_M = 3.0
 _WGS84, _WGS84_ACCURACY_M = "EPSG:4326", 2.0
+_PLAIN_WGS84 = "WGS 84"
+UNSTATED_M = 1.0
+"""The accuracy of a conversion that states none, such as one with the geoid of another datum."""
+# A few millimetres of a coordinate, in metres or in degrees.
+_SAME_SHARE = 1e-9
 # Steps that change no position, left out of names.
 _SILENT_STEPS = ("axis order change", "Conversion from", "Null geographic offset", "unknown")
 
@@ -49,6 +54,13 @@ class Operation:
     missing_grids: tuple[str, ...] = ()  # files that a more accurate operation needs
     assumed_datum: str = ""  # the positions are taken to be in this datum, without a shift
     unlinked: bool = False  # PROJ knows nothing that supports this assumption
+
+    @property
+    def shift_error_m(self) -> float:
+        """The horizontal error that it adds. Plain WGS 84 only gives the datum of the positions another name."""
+        if self.missing_grids:
+            return self.accuracy_m or UNSTATED_M
+        return 0.0 if self.assumed_datum == _PLAIN_WGS84 else self.accuracy_m or 0.0
 
     def then(self, other: Operation) -> Operation:
         """This operation, followed by another."""
@@ -166,7 +178,7 @@ def find_operation(site: EnuFrame, target: CRS) -> Operation:
     if site.datum == AUTO_DATUM or is_wgs84(target) or target.is_bound:
         found = _from_any_modern_datum(site, target)
         if site.datum != AUTO_DATUM and is_wgs84(target) and not is_wgs84(parse_position_datum(site.datum)):
-            found = replace(found, assumed_datum="WGS 84", accuracy_m=_WGS84_ACCURACY_M)
+            found = replace(found, assumed_datum=_PLAIN_WGS84, accuracy_m=_WGS84_ACCURACY_M)
     else:
         found = _from_stated_datum(site, parse_position_datum(site.datum), target)
     if not found.pipelines:
@@ -205,7 +217,15 @@ def _from_any_modern_datum(site: EnuFrame, target: CRS) -> Operation:
             if all(grid.available for grid in one.grids) and exact.pipelines:
                 return replace(exact, assumed_datum=modern.name)
             return replace(rough, missing_grids=exact.missing_grids or rough.missing_grids)
+        # EPSG adds the vagueness of WGS 84 to the same shift. RTK positions are in the modern datum.
+        if (exact := _best_operation(site, modern, target)).pipelines and _gives_same_place(exact, rough, site):
+            return replace(rough, accuracy_m=exact.accuracy_m)
     return rough
+
+
+def _gives_same_place(one: Operation, other: Operation, site: EnuFrame) -> bool:
+    first, second = (each.apply(site.longitude_deg, site.latitude_deg, 0.0, None)[:2] for each in (one, other))
+    return bool(np.allclose(first, second, rtol=_SAME_SHARE, atol=0.0))
 
 
 def _from_stated_datum(site: EnuFrame, source: CRS, target: CRS) -> Operation:

@@ -46,6 +46,10 @@ class DatumCovariance:
         """For the metadata of the points."""
         return {"centre": self.centre.tolist(), "covariance": self.covariance.tolist()}
 
+    def add_shift(self, variance_m2: Floats) -> DatumCovariance:
+        """With a further error (3,) of the place of the whole map; a negative one takes such an error out."""
+        return DatumCovariance(self.centre, self.covariance + np.diag([*variance_m2, 0.0, 0.0, 0.0, 0.0]))
+
     def convert(self, centre: Floats, jacobian: Floats) -> DatumCovariance:
         """The same error in other coordinates: their centre (3,), and the derivative (3, 3) of their metres."""
         left, _, right = np.linalg.svd(jacobian)

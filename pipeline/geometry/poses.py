@@ -51,6 +51,7 @@ class LogOffsets:
     delay_s: float  # Of the constant time between the exposure and the position
     jitter_s: float  # Of the part of that time that differs from photo to photo
     lever_arm_m: float  # On each axis
+    drift_m: float = np.nan  # Of the receiver's wander on each level axis, if it was measured; a part of its error
 
     @property
     def variance_m2(self) -> Floats:
@@ -84,6 +85,12 @@ class MeasuredPose(CameraPose):
         rest_m2 = self.common.position_m**2 - self.offsets.variance_m2
         # Without a receiver, only rounding is left.
         return np.sqrt(np.where(rest_m2 > 1e-12, rest_m2, 0.0))
+
+    @property
+    def largest_drift_m(self) -> Floats:
+        """(3,) the usual drift of a receiver, or the measured one if that is larger."""
+        level_m = np.fmax(DRIFT_M, self.offsets.drift_m if self.offsets else np.nan)
+        return np.array([level_m, level_m, DRIFT_M])
 
     @property
     def error_axes(self) -> Floats:
@@ -175,7 +182,7 @@ def common_covariance(one: MeasuredPose, other: MeasuredPose) -> Floats:
         out[3:, 3:] = np.outer(*delayed_m) + np.diag(one.receiver_sigma_m * other.receiver_sigma_m + levers_m2)
     apart_s = abs(one.time_s - other.time_s)
     if apart_s > 0.0:
-        drift_m = [np.minimum(DRIFT_M, DRIFT_SHARE * pose.receiver_sigma_m) for pose in (one, other)]
+        drift_m = [np.minimum(pose.largest_drift_m, DRIFT_SHARE * pose.receiver_sigma_m) for pose in (one, other)]
         out[3:, 3:] -= np.diag(drift_m[0] * drift_m[1] * (1.0 - np.exp(-apart_s / DRIFT_HOLDS_S)))
     return out
 

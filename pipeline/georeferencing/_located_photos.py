@@ -207,7 +207,7 @@ def add_sigmas(frame: Frame, record: PhotoRecord, stated: LoggedSigmas | None = 
         frame,
         sigmas=np.array([*sigmas.position_m, *sigmas.attitude_deg], np.float64),
         own_sigmas=np.array([*sigmas.own_position_m, *sigmas.own_attitude_deg], np.float64),
-        offset_sigmas=_fill_up(record.offset_sigmas),
+        offset_sigmas=np.array(record.offset_sigmas) if record.offset_sigmas else frame.offset_sigmas,
     )
 
 

@@ -9,7 +9,7 @@ from functools import partial
 
 import numpy as np
 
-from pipeline.flight import Flight, PhotoTags, build_measured_pose, rank_by_capture
+from pipeline.flight import OFFSET_SIGMAS, Flight, PhotoTags, build_measured_pose, rank_by_capture
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import MeasuredPose
@@ -48,7 +48,7 @@ class Frame:
     turn_deg_s: Floats = field(default_factory=_unknown(3))  # About these axes
     sigmas: Floats = field(default_factory=_unknown(6))  # Of east, north and up, m; of yaw, pitch and roll, deg
     own_sigmas: Floats = field(default_factory=_unknown(6))  # The part of these that other frames do not share
-    offset_sigmas: Floats = field(default_factory=_unknown(3))  # Those of `LogOffsets`
+    offset_sigmas: Floats = field(default_factory=_unknown(len(OFFSET_SIGMAS)))  # Those of `LogOffsets`
     pose_source: str = ""
     logged_source: str = ""  # The same before the photos replaced any value
     position_replaced: bool = False

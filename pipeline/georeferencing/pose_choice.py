@@ -159,13 +159,14 @@ def build_record(choice: PoseChoice, clock_offset_s: float = 0.0) -> PhotoRecord
         by_camera = f", {time_source}{' as time' if logged[0].place_timing else ''}" if time else ""
         time_source = logged[0].time_source + by_camera
     delays_s = position.delay_sigmas_s or ((0.0, 0.0) if position.lever_sigma_m and not position.place_timing else ())
+    drift_m = position.log.chosen.receiver.drift_m if position.log and position.log.chosen else math.nan
     return replace(
         with_place(photo, position.place),
         time=time,
         time_source=time_source,
         placed_by_log=bool(logged),
         velocity_m_s=next((one.velocity_m_s for one in (position, *choice.offers) if one.velocity_m_s), None),
-        offset_sigmas=(*delays_s, position.lever_sigma_m) if delays_s else (),
+        offset_sigmas=(*delays_s, position.lever_sigma_m, drift_m) if delays_s else (),
         attitude=attitude.attitude,
         attitude_sigmas_deg=attitude.attitude_sigmas_deg,
         turn_deg_s=attitude.turn_deg_s,

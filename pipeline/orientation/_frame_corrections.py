@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
+from pipeline.flight import OFFSET_SIGMAS
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geodesy.vertical_datums import LOCAL
 from pipeline.geometry.arrays import Floats
@@ -87,7 +88,7 @@ def _replace_position(frame: Frame, verdict: LogVerdict, found: Orientation, ori
         q_wxyz=quaternion_from_rotation(logged.rotation),
         position_replaced=True,
         above_takeoff_m=None,
-        offset_sigmas=np.full(3, np.nan),
+        offset_sigmas=np.full(len(OFFSET_SIGMAS), np.nan),
     )
     frame = _set_sigmas(frame, _POSITION, own_m, find_common_sigmas(found, frame.frame_id))
     note = f"the logged position is off by {verdict.off_m:.0f} m" if np.isfinite(verdict.off_m) else ""

@@ -77,6 +77,17 @@ def in_crs_units(table: pa.Table, crs: CRS) -> pa.Table:
     return POINTS.from_columns(columns | geometry_columns(coordinates(table) / units))
 
 
+def add_shift_error(table: pa.Table, variance_m2: Floats) -> pa.Table:
+    """Points with a further error (3,) of x, y and z that the whole map shares; a negative one takes it out."""
+    for axis, added_m2 in zip(_AXES, variance_m2, strict=True):
+        name = f"sigma_{axis}_m"
+        if added_m2 and name in table.column_names:
+            total_m2 = table.column(name).to_numpy().astype(np.float64) ** 2 + added_m2
+            sigma_m = pa.array(np.sqrt(np.maximum(total_m2, 0.0)).astype(np.float32))
+            table = table.set_column(table.schema.get_field_index(name), table.schema.field(name), sigma_m)
+    return table
+
+
 def _with_units(schema: pa.Schema, crs: CRS) -> pa.Schema:
     level, up = unit_symbols(crs)
     for name, unit in {GEOMETRY: level, "bbox": level, "x": level, "y": level, "z": up}.items():

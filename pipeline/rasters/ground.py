@@ -19,7 +19,8 @@ from scipy.spatial import KDTree
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from pipeline.geometry.planes import fit_heights
-from pipeline.points.geoparquet import PointDataset
+from pipeline.points.colours import COLOURS, measure_greenness
+from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import Layer, PointCells, disc, fill_gaps
 from pipeline.rasters.water import find_water_floor
@@ -58,7 +59,8 @@ class GroundTile:
 
     window: Grid
     has_points: Bools  # (rows, columns)
-    # (3, rows, columns) height in the middle of the cell, its local sigma and that of the map, m; NaN without ground
+    # (4, rows, columns) height in the middle of the cell, its local sigma and that of the map, m; NaN without ground.
+    # The last is the greenness
     layers: Singles
 
 
@@ -90,7 +92,17 @@ def find_ground(points: PointDataset, window: Grid) -> GroundTile:
         low_m = np.where(lowest.height_m < bare_m + _HIGHEST_BUMP_M, np.fmax(lowest.height_m, bare_m), bare_m)
         layers[:, _find_bumps(bare_m, cell_m) | _find_bumps(low_m, cell_m)] = np.nan
     inner = grid.slices(window)
-    return GroundTile(window, lowest.count[inner] > 0, layers[:, *inner])
+    return GroundTile(window, lowest.count[inner] > 0, np.array([*layers[:, *inner], _average_green(points, window)]))
+
+
+def _average_green(points: PointDataset, window: Grid) -> Singles:
+    """(rows, columns) the mean greenness of the points in each cell; 0 without any."""
+    count, total = np.zeros((2, window.rows * window.columns))
+    for table in points.within(window.box, COLOURS):
+        cells, inside = window.cell_numbers(coordinates(table))
+        count += np.bincount(cells, minlength=len(count))
+        total += np.bincount(cells, measure_greenness(table)[inside], len(count))
+    return (total / np.maximum(count, 1.0)).astype(np.float32).reshape(window.shape)
 
 
 def _select_ground(xyz: Floats, cell_m: float) -> tuple[Ints, _Planes | None]:

@@ -33,6 +33,7 @@ from pipeline.points.selection import WORST_QUALITY, map_tables
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.clipping import cells_inside, clip_tile, crop_grid, require_values, touches
 from pipeline.rasters.coverage import Coverage, SiteOutline, count_coverage
+from pipeline.rasters.free_space import Eyes
 from pipeline.rasters.geotiff import Band, RasterTile, write_blocks, write_cog
 from pipeline.rasters.grid import TILE_CELLS, Grid, Relief, check_size
 from pipeline.rasters.gridding import REACH_CELLS, STEP_CELLS, Layer, PointCells, fill_surface, find_wide_gaps, resample
@@ -130,11 +131,16 @@ class Surface:
 
     @classmethod
     def build(
-        cls, points: PointDataset, work: Work, store: ArrayStore | None = None, maps: Sequence[DepthMap] = ()
+        cls,
+        points: PointDataset,
+        work: Work,
+        store: ArrayStore | None = None,
+        maps: Sequence[DepthMap] = (),
+        eyes: Eyes | None = None,
     ) -> Surface:
         """The surface in its default cells; computes only what `store` lacks. By default, it lasts as long as `work`.
 
-        `maps` are the depth maps of dense points, in their CRS.
+        `maps` are the depth maps of dense points, in their CRS. Sparse points have `eyes` instead.
         """
         store = store or ArrayStore((work.scratch / f"surface-{uuid.uuid4().hex}",))
         maps = [replace(one, store=store) for one in maps]
@@ -143,7 +149,7 @@ class Surface:
         spacing = float(f"{stored[0]:.1g}")
         coarse = SurfaceOverview.plan_grid(points, spacing)
         if (layers := store.load("overview")) is None:
-            layers = store.save("overview", build_overview(points, coarse, maps, work))
+            layers = store.save("overview", build_overview(points, coarse, maps, eyes or {}, work))
         return cls(points, spacing, Grid.covering(points.box, spacing), SurfaceOverview(coarse, *layers), store, maps)
 
     def with_cell(self, cell: float | None) -> Surface:

@@ -16,6 +16,7 @@ from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Floats, Ints, Singles
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.rasters.clipping import cells_inside
+from pipeline.rasters.free_space import Eyes, find_lowest_rays_m
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import (
     Layer,
@@ -52,7 +53,7 @@ class SurfaceOverview:
     floor_m: Singles  # points below it are reflections
     inside: Singles  # 1 within the outline, else 0
     guess_m: Singles  # the height of cells without points, where depth maps agree on it; else NaN
-    ray_m: Singles  # of the lowest ray that has passed above a cell; NaN without depth maps
+    ray_m: Singles  # of the lowest ray that has passed above a cell; NaN if the photos are unknown
     crown_m: Singles | None = None  # the height of a crown that could not be matched; NaN where none stands
     sigma_crown_m: Singles | None = None
 
@@ -85,7 +86,7 @@ class SurfaceOverview:
         return bool(self.inside[self.grid.slices(part)].any())
 
 
-def build_overview(points: PointDataset, grid: Grid, maps: Sequence[DepthMap], work: Work) -> Singles:
+def build_overview(points: PointDataset, grid: Grid, maps: Sequence[DepthMap], eyes: Eyes, work: Work) -> Singles:
     """The layers of a `SurfaceOverview`."""
     layers: AnyArray = np.full((4, *grid.shape), np.nan, np.float32)
     tiles = [tile for tile in grid.tiles(_TILE_CELLS) if points.files_within(tile.padded(1).box)]
@@ -113,6 +114,8 @@ def build_overview(points: PointDataset, grid: Grid, maps: Sequence[DepthMap], w
         is_point = known_m > crown_m - sigma_crown_m
         height_m, added_m = fill_surface(np.where(is_crown & ~is_point, crown_m, known_m), grid.cell * unit_m)
         added_m = np.fmax(added_m, sigma_crown_m)
+    if eyes:
+        ray_m = find_lowest_rays_m(points, eyes, grid, height_m, work)
     local_m, common_m = (fill_gaps(layer)[0] for layer in sigmas_m)
     local_m = np.hypot(local_m, added_m)
     return np.array([height_m, local_m, common_m, floor_m, inside, guess_m, ray_m, crown_m, sigma_crown_m], np.float32)

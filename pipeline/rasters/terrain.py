@@ -25,6 +25,7 @@ from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.clipping import clip_tiles
 from pipeline.rasters.coverage import SiteOutline
+from pipeline.rasters.crops import measure_crops_m
 from pipeline.rasters.geotiff import Band, RasterTile, write_cog
 from pipeline.rasters.grid import TILE_CELLS, Grid, round_up
 from pipeline.rasters.gridding import fill_gaps, find_outline, gap_distance, resample
@@ -122,7 +123,8 @@ def build_terrain(points: PointDataset, work: Work) -> TerrainModel:
     if cell * units[0] > _COARSE_M:
         cell /= 2.5
     grid = Grid.covering(points.box, round_up(max(cell, finest, 1.01 * np.sqrt(extent.prod() / MOST_HEIGHTS))))
-    layers, (measured, mapped) = zeros_on_disk((3, *grid.shape), np.float32), zeros_on_disk((2, *grid.shape), np.bool_)
+    layers = zeros_on_disk((4, *grid.shape), np.float32)
+    measured, mapped = zeros_on_disk((2, *grid.shape), np.bool_)
     # Tiles of one size, so that none holds up the others.
     tiles = covered_tiles(points, grid, math.ceil(max(grid.shape) / math.ceil(max(grid.shape) / _GROUND_TILE_CELLS)))
     for tile in work.map_each(partial(find_ground, points), tiles, "tiles of the ground"):
@@ -137,7 +139,7 @@ def build_terrain(points: PointDataset, work: Work) -> TerrainModel:
     model = zeros_on_disk((3, *grid.shape), np.float32)
     for window in grid.tiles(TILE_CELLS):
         around = grid.overlap(window.padded(_MARGIN_CELLS * overview.factor))
-        ground = np.where(measured[grid.slices(around)], layers[:, *grid.slices(around)], np.nan)
+        ground = np.where(measured[grid.slices(around)], layers[:3, *grid.slices(around)], np.nan)
         height_m, local_m, common_m = overview.fill(ground, around)[:, *around.slices(window)]
         model[:, *grid.slices(window)] = height_m / units[2], local_m, np.hypot(local_m, common_m)
         mapped[grid.slices(window)] |= resample(overview.mapped, overview.grid, window) > 0.5
@@ -179,8 +181,8 @@ class _Overview:
 
     grid: Grid
     factor: int
-    layers: AnyArray  # (3, rows, columns) as those of a GroundTile
-    doubt_m: AnyArray  # (rows, columns) sigma from gaps and thickets
+    layers: AnyArray  # (3, rows, columns) as the first three of a GroundTile
+    doubt_m: AnyArray  # (rows, columns) sigma from gaps, thickets and crops
     growth_m: float  # sigma of a filled height per fine cell from measured ground
     mapped: Bools
 
@@ -188,20 +190,25 @@ class _Overview:
     def from_ground(cls, fine: Grid, ground: AnyArray, measured: Bools, has_points: Bools, unit_m: float) -> _Overview:
         factor = math.ceil(math.sqrt(fine.rows * fine.columns / _OVERVIEW_CELLS))
         grid = fine.with_cell(factor * fine.cell)
-        sums, starts = np.zeros((5, *grid.shape)), np.arange(0, fine.columns, factor)
+        sums, starts = np.zeros((6, *grid.shape)), np.arange(0, fine.columns, factor)
         for row in range(grid.rows):
             strip = slice(row * factor, (row + 1) * factor)
             values = [*np.where(measured[strip], ground[:, strip], 0.0), measured[strip], has_points[strip]]
             sums[:, row] = np.add.reduceat(np.sum(values, axis=1, dtype=np.float64), starts, axis=1)
-        height_m, noise_m, common_m = (sums[:3] / np.where(sums[3] > 0.0, sums[3], np.nan)).astype(np.float32)
+        *totals, n_measured, n_with_points = sums
+        means = np.array(totals) / np.where(n_measured > 0.0, n_measured, np.nan)
+        height_m, noise_m, common_m, greenness = means.astype(np.float32)
         cell_m, (filled_m, distance) = grid.cell * unit_m, _fill_heights(height_m)
         growth_m = _error_growth(height_m, cell_m) * cell_m
         # Rough "ground" may be a thicket. The true ground may then lie as low as the smooth ground around suggests.
         firm = noise_m <= max(_FIRM_M, np.nanquantile(noise_m, 0.25))
         thicket_m = 0.5 * np.maximum(filled_m - _fill_heights(np.where(firm, filled_m, np.nan))[0], 0.0)
         layers = np.array([filled_m, fill_gaps(noise_m)[0], fill_gaps(common_m)[0]], np.float32)
-        mapped = find_outline(sums[4] > 0.0, math.ceil(BAY_CELLS / factor))
-        return cls(grid, factor, layers, np.hypot(growth_m * distance, thicket_m), growth_m / factor, mapped)
+        mapped = find_outline(n_with_points > 0.0, math.ceil(BAY_CELLS / factor))
+        # The ground is either where it was seen, or below the crop.
+        crop_m = math.sqrt(0.5) * measure_crops_m(height_m, greenness, cell_m)
+        doubt_m = np.hypot(growth_m * distance, np.maximum(thicket_m, crop_m))
+        return cls(grid, factor, layers, doubt_m, growth_m / factor, mapped)
 
     def fill(self, ground: AnyArray, window: Grid) -> AnyArray:
         """The layers (3, rows, columns) of a window without gaps. Away from measured ground, they are the overview."""

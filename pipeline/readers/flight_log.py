@@ -79,6 +79,7 @@ class Receiver:
     antenna_m: tuple[float, ...] = (0.0, 0.0, 0.0)  # From the origin of the body: forward, right, down
     is_timed: bool = True  # False if its times are those of a radio link, and too rough to place a photo
     is_antenna_logged: bool = True  # False if the log lacks the parameters for `antenna_m`
+    drift_m: float = math.nan  # Sigma of the wander of its fixes on each level axis, if its velocities show it
 
 
 @dataclass(frozen=True, slots=True)

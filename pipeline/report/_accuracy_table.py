@@ -162,7 +162,7 @@ def _describe_shift(facts: RunFacts, found: Assessment) -> str:
         and (missing := [axis for axis in ("east", "north") if not getattr(registered, f"{axis}_m")])
     ):
         sentences.append(f"The reference does not determine the shift {' and '.join(missing)}.")
-    if texts and (rough := facts.score.rough_conversion):
+    if texts and (rough := facts.score.rough_conversion) and rough.grids:
         sentences.append(f"Without the grid {list_first(rough.grids)}, the reference has only a rough place.")
     return " ".join(sentences)
 

@@ -33,6 +33,7 @@ from pipeline.radiometry.temperature import find_measurement
 from pipeline.rasters._flown_ground import FLOWN_FILE, FlownGround
 from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.coverage import Coverage
+from pipeline.rasters.free_space import locate_eyes
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.ortho.bands import OrthoBands
 from pipeline.rasters.ortho.drape import Drape, enclose
@@ -247,8 +248,9 @@ def open_map_surface(run: RunData, points: PointDataset, work: Work) -> Surface:
     """The surface through the sparse or the dense points of a run, for a report without that of the stage."""
     flight = replace(run.flight, images=run.images).subset(run.mapped)
     transform = run.map_frame.transform or local_output_transform("local")
-    maps = list_depth_maps(flight, transform, run.paths["dense"] / DENSE_DEPTH) if points.is_dense else []
-    return Surface.build(points, work, maps=maps)
+    if not points.is_dense:
+        return Surface.build(points, work, eyes=locate_eyes(flight, transform))
+    return Surface.build(points, work, maps=list_depth_maps(flight, transform, run.paths["dense"] / DENSE_DEPTH))
 
 
 def _choose_previews(run: RunData, site: CoarseSite, pixel: float) -> _Previews:

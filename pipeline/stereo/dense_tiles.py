@@ -14,7 +14,7 @@ from pyproj import CRS
 from pipeline.engine.flight_label import FlightLabel
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
-from pipeline.points.geoparquet import COVARIANCE, PointsWriter, geometry_columns
+from pipeline.points.geoparquet import COVARIANCE, PointsWriter, add_shift_error, geometry_columns
 from pipeline.points.tiling import hilbert_index, tile_corners, tile_name
 from schemas import POINTS
 
@@ -75,6 +75,7 @@ def write_tile(
     time_ns: Mapping[str, int | None],
     epoch: float | None = None,
     label: FlightLabel | None = None,
+    conversion_sigma_m: Sequence[float] = (0.0, 0.0, 0.0),
 ) -> int:
     """Writes a tile and returns its number of points; `time_ns` has the frames in the order of their numbers."""
     corners = np.concatenate([share.bounds for share in shares])
@@ -97,7 +98,7 @@ def write_tile(
                 "time": times.take(points["frame"]),
                 "tile": pa.repeat(shares[0].tile, len(points)),
             }
-            writer.write(POINTS.from_columns(columns))
+            writer.write(add_shift_error(POINTS.from_columns(columns), np.square(conversion_sigma_m)))
             rows += len(points)
     return rows
 

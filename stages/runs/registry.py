@@ -58,7 +58,7 @@ def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        33,
+        34,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION, "tie_matches"),
@@ -91,7 +91,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        39,
+        40,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -114,7 +114,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        34,
+        35,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features", "further_depths"),
@@ -128,7 +128,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        17,
+        18,
         settings.DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "ghosts", "images"),
         ("dense",),
@@ -141,7 +141,7 @@ _STAGES = (
     ),
     Stage(
         "surface",
-        7,
+        8,
         settings.SurfaceConfig,
         ("points", *_BESIDE_POINTS),
         (PRODUCTS["surface"],),
@@ -152,7 +152,7 @@ _STAGES = (
     ),
     Stage(
         "terrain",
-        2,
+        3,
         settings.TerrainConfig,
         ("points", PRODUCTS["surface"], *_BESIDE_POINTS),
         (PRODUCTS["terrain"],),

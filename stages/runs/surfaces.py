@@ -30,6 +30,7 @@ from pipeline.points.selection import NearPoints, select_area, select_quality
 from pipeline.rasters._flown_ground import pose_all_photos
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.coverage import SiteOutline
+from pipeline.rasters.free_space import locate_eyes
 from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
 from pipeline.rasters.surface import Surface, identify_points
 from pipeline.rasters.unseen import DepthMap, list_depth_maps
@@ -145,6 +146,15 @@ def check_ground(folder: RunFolder) -> None:
         )  # fmt: skip
 
 
+def build_surface(
+    folder: RunFolder, points: PointDataset, selected: PointDataset, store: ArrayStore, work: Work
+) -> Surface:
+    """The surface through a selection of the points of a run. Its photos show how high a gap may be."""
+    if not points.is_dense and (flight := load_posed_photos(folder)):
+        return Surface.build(selected, work, store, eyes=locate_eyes(flight, load_transform(folder, points)))
+    return Surface.build(selected, work, store, load_depth_maps(folder, points))
+
+
 def load_depth_maps(folder: RunFolder, points: PointDataset) -> list[DepthMap]:
     """Those that dense points were made of, in the CRS of these points."""
     if not (points.is_dense and (flight := load_posed_photos(folder))):
@@ -169,7 +179,7 @@ def open_surface(folder: RunFolder, points: PointDataset, work: Work, max_qualit
     selected = select_quality(_drop_far_points(folder, points), max_quality)
     made = (folder.output_path(PRODUCTS["surface"]),) if _is_surface_made(folder, selected) else ()
     store = ArrayStore((work.scratch / f"surface-{uuid.uuid4().hex}",), made)
-    surface = Surface.build(selected, work, store, load_depth_maps(folder, points))
+    surface = build_surface(folder, points, selected, store, work)
     site = load_site(folder, selected)
     return surface.with_site(site) if site else surface
 

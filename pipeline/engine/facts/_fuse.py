@@ -68,6 +68,7 @@ class FuseFacts(PointFacts):
     mirrored: int | None = None  # None in earlier runs, which kept the drifting points with quality 4
     moving: int = 0
     unproven: int = 0
+    conversion_sigma_m: Sequence[float] = (0.0, 0.0, 0.0)  # what the conversion to the CRS has added to the sigmas
     near_m: float | None = None  # as in `DepthFacts`; the rasters end there
     tile_m: int | None = None
     dense_tile_m: int | None = None

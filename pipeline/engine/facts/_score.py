@@ -102,9 +102,9 @@ class MapRegistration(Facts):
 
 
 class RoughConversion(Facts):
-    """A conversion to the datum of a reference that lacks its grid."""
+    """A conversion between datums that is not exact."""
 
-    grids: Sequence[str]  # the missing files
+    grids: Sequence[str]  # the missing files that would make it better
     sigma_m: Sequence[float]  # of the conversion that was used: along each horizontal axis, and vertical
 
 

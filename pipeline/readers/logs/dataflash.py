@@ -46,10 +46,14 @@ from pipeline.readers.gps_time import utc_ns_from_gps
 from pipeline.readers.logs.autopilots import Autopilot, correct_heights, decode_field, find_firmware, parse_version
 from pipeline.readers.logs.gimbals import correct_gimbals
 from pipeline.readers.logs.receivers import describe_blend, describe_filter, describe_receiver
+from pipeline.readers.receiver_drift import convert_course
 from pipeline.readers.text.text_table import LONGEST_LINE
 
 _BOOT = ("TimeUS", "TimeMS")
-_RECEIVER = ("TimeUS", "T", "I", "Status", "GMS", "GWk", "TimeMS", "Week", "Lat", "Lng", "Alt", "RelAlt", "RAlt", "U")
+_RECEIVER = (
+    "TimeUS", "T", "I", "Status", "GMS", "GWk", "TimeMS", "Week", "Lat", "Lng", "Alt", "RelAlt", "RAlt", "U",
+    "Spd", "GCrs",
+)  # fmt: skip
 _ACCURACY = ("TimeUS", "TimeMS", "I", "HAcc", "VAcc", "SMS", "AEl", "Und")
 _EVENT = (*_BOOT, "I", "Img")
 # Fields of all firmware versions; each version has only some of them.
@@ -529,7 +533,8 @@ def _make_fixes(messages: MessageTable, autopilot: Autopilot) -> tuple[int, Posi
     sample_ns = np.rint(np.nan_to_num(sample_s) * 1e3).astype(np.int64) * NS_PER_MS
     arrival_ns = np.maximum.accumulate(np.where(np.isnan(sample_s), messages.time_ns, sample_ns))
     fixes = replace(_make_positions(messages), time_ns=arrival_ns, in_use=messages.column("U"))
-    return number, describe_receiver(fixes, messages.columns["Status"], number, autopilot)
+    velocity_m_s = convert_course(messages.column("Spd"), messages.column("GCrs"))
+    return number, describe_receiver(fixes, messages.columns["Status"], velocity_m_s, number, autopilot)
 
 
 def _make_positions(stream: MessageTable, *, fused: bool = False) -> PositionStream:

@@ -9,10 +9,11 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.geometry.arrays import AnyArray, Bools
+from pipeline.geometry.arrays import AnyArray, Bools, Floats
 from pipeline.readers.flight_log import DELAY_SIGMA_S, HeightSource, PositionStream, Receiver, interpolate_finite
 from pipeline.readers.gnss_fixes import limit_sigmas
 from pipeline.readers.logs.autopilots import Autopilot
+from pipeline.readers.receiver_drift import measure_drift_m
 
 # The age of a fix at its arrival, s, by ArduPilot's GPS_TYPE: u-blox, the same as a moving base, Septentrio, MSP,
 # external AHRS, Unicore. For other drivers, the firmware only guesses.
@@ -51,10 +52,20 @@ def _find_height_source(autopilot: Autopilot) -> HeightSource | None:
     return None
 
 
-def describe_receiver(fixes: PositionStream, fix_types: AnyArray, number: int, autopilot: Autopilot) -> PositionStream:
-    """The fixes of a receiver, counted from 0, with its delay, its antenna and the sigmas that can be believed."""
+def describe_receiver(
+    fixes: PositionStream, fix_types: AnyArray, velocity_m_s: Floats, number: int, autopilot: Autopilot
+) -> PositionStream:
+    """The fixes of a receiver, counted from 0, with its delay, its antenna and the sigmas that can be believed.
+
+    `velocity_m_s` (n, 2) is east and north, as the receiver measures it.
+    """
     antenna_m = _find_antenna_m(number, autopilot)
-    receiver = Receiver(_find_delay_s(number, autopilot), antenna_m or (0.0,) * 3, is_antenna_logged=bool(antenna_m))
+    receiver = Receiver(
+        _find_delay_s(number, autopilot),
+        antenna_m or (0.0,) * 3,
+        is_antenna_logged=bool(antenna_m),
+        drift_m=measure_drift_m(fixes, velocity_m_s),
+    )
     fixes = replace(fixes, receiver=receiver, delay_sigma_s=DELAY_SIGMA_S)
     if _is_rover(number, autopilot):
         unknown = np.full(len(fixes.time_ns), np.nan)

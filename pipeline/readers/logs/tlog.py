@@ -66,6 +66,7 @@ from pipeline.readers.logs.mavlink import (
     read_messages,
 )
 from pipeline.readers.logs.receivers import describe_filter, describe_receiver
+from pipeline.readers.receiver_drift import convert_course
 
 _FORMAT_NAME = "MAVLink telemetry"
 _WANTED = (
@@ -170,6 +171,8 @@ def _read_autopilot(vehicle: Vehicle) -> Autopilot:
 _OTHER_CLOCK_NS = 5_000_000_000
 # No aircraft climbs faster. ArduPilot sends heights above the start first, and above sea level once it has a fix.
 _LEAP_M, _LEAP_M_S = 5.0, 50.0
+# A receiver's speed, cm/s, and its direction, cdeg; and the value of both if they are not known.
+_COURSE, _UNKNOWN = ("vel", "cog"), 0xFFFF
 
 
 def _read_receivers(vehicle: Vehicle, autopilot: Autopilot, losses: list[str]) -> list[tuple[int, PositionStream]]:
@@ -199,7 +202,9 @@ def _read_receivers(vehicle: Vehicle, autopilot: Autopilot, losses: list[str]) -
                 sigma_vertical_m=_metres_or_nan(rows["v_acc"]),
                 segment=segment_numbers(outages),
             )
-            stream = describe_receiver(stream, rows["fix_type"], number, autopilot)
+            speed_m_s, course_deg = (np.where(rows[key] == _UNKNOWN, np.nan, rows[key] / 100.0) for key in _COURSE)
+            velocity_m_s = convert_course(speed_m_s, course_deg)
+            stream = describe_receiver(stream, rows["fix_type"], velocity_m_s, number, autopilot)
             if stream.receiver and np.mean(own[index]) < 0.5:
                 stream = replace(stream, receiver=replace(stream.receiver, is_timed=False))
             receivers.append((number, stream))

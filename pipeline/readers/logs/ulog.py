@@ -159,9 +159,9 @@ def _read_receivers(
         if (fixes := _positions(table, home, losses)) is None:
             continue
         rows = np.searchsorted(table.time_ns, fixes.time_ns)
-        fixes = describe_receiver(
-            fixes, table.column("fix_type")[rows], _find_slot(table, tables, autopilot), autopilot
-        )
+        velocity_m_s = np.column_stack([table.column("vel_e_m_s", "vel_east"), table.column("vel_n_m_s", "vel_north")])
+        slot = _find_slot(table, tables, autopilot)
+        fixes = describe_receiver(fixes, table.column("fix_type")[rows], velocity_m_s[rows], slot, autopilot)
         if table.stream not in _SELECTED:
             parts.append(fixes)
         elif len(parts) > 1 and autopilot.parameter("SENS_GPS_MASK") != 0:

@@ -12,7 +12,7 @@ from numpy.typing import ArrayLike
 from pipeline.geometry._motion import choose_velocities, number_sorties
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group
-from pipeline.geometry.poses import DRIFT_HOLDS_S, DRIFT_M, DRIFT_SHARE, LEVER_SIGMA_M, TAG_AGE_S, MeasuredPose
+from pipeline.geometry.poses import DRIFT_HOLDS_S, DRIFT_SHARE, LEVER_SIGMA_M, TAG_AGE_S, MeasuredPose
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 
 BORESIGHT = ("boresight_yaw_rad", "boresight_pitch_rad", "boresight_roll_rad")
@@ -108,7 +108,7 @@ def _split_position_errors(
 ) -> _PositionErrors:
     """`centre_m` (n, 3) are the best centres, and `receiver_m` (3,) the usual `receiver_sigma_m`."""
     velocity, unsteady = choose_velocities(poses, centre_m, time_s)
-    drift_m = np.minimum(DRIFT_M, DRIFT_SHARE * receiver_m)
+    drift_m = np.minimum(np.median([pose.largest_drift_m for pose in poses], axis=0), DRIFT_SHARE * receiver_m)
     rest_m2 = receiver_m**2 - drift_m**2
     stated = {row: pose.offsets for row, pose in enumerate(poses) if pose.offsets}
     is_stated = 2 * len(stated) > len(poses)

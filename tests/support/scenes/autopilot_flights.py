@@ -16,6 +16,7 @@ from scipy.interpolate import CubicSpline
 from scipy.ndimage import gaussian_filter1d
 
 from pipeline.geodesy.crs import CrsTransform
+from pipeline.geometry._datum import SCALE
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, ned_from_frd
@@ -151,6 +152,14 @@ class CopterFlight:
             errors.append(np.hstack([off_m, some[["sigma_x_m", "sigma_y_m", "sigma_z_m"]]]))
         off_m, sigma_m = np.hsplit(np.concatenate(errors), 2)
         return off_m, sigma_m
+
+    def measure_scale(self, run: Path) -> tuple[float, float]:
+        """The error of the scale of a run, by its cameras, and the stated sigma; both are shares."""
+        poses = pd.read_parquet(run / "poses.parquet")
+        true_m = self.poses[1][[int(name[-4:]) - 1 for name in poses.frame_id]]
+        mapped_m = poses[["east_m", "north_m", "up_m"]].to_numpy()
+        error = np.linalg.norm(mapped_m.std(axis=0)) / np.linalg.norm(true_m.std(axis=0)) - 1.0
+        return float(error), float(np.sqrt(PointDataset(run / "points").datum.covariance[SCALE, SCALE]))
 
 
 def _draw_calibration(rng: np.random.Generator) -> Camera:

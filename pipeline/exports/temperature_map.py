@@ -24,7 +24,7 @@ from pipeline.rasters.ortho.temperatures import survey_temperatures
 from pipeline.rasters.ortho.views import outline_surface
 from pipeline.rasters.surface import Surface
 
-_SIGMA_BAND = Band("sigma_temperature", "K, one sigma, without the error that all photos share")
+_SIGMA_BAND = Band("sigma_temperature", "K, one sigma, relative to the calibration of the camera and the emissivity")
 
 
 def write_temperature(

@@ -44,7 +44,9 @@ def write_tileset(model: MeshModel, path: Path, name: str, work: Work, verdict: 
 
     placement = np.eye(4)
     placement[:3, 3] = middle
+    heights = {}
     if isinstance(transform, CrsTransform):
+        heights["height_datum"] = transform.frame_datum
         globe = place_on_globe(transform)
         placement[:3] = np.column_stack([globe.frame.rotation_ecef_from_enu, globe.frame.ecef_from_enu(middle)])
         if globe.message:
@@ -58,7 +60,7 @@ def write_tileset(model: MeshModel, path: Path, name: str, work: Work, verdict: 
         say("note: the map has a local frame, so the tiles have no place on the globe")
     document = {
         "asset": {"version": "1.1"},
-        "extras": describe_mesh(model, verdict),
+        "extras": describe_mesh(model, verdict) | heights,
         "geometricError": float(np.linalg.norm(np.ptp(root.box, axis=0)))
         + _ERROR_VOXELS * site.voxel_m * 2 ** root.key[0],
         "root": {"transform": placement.T.ravel().tolist(), "refine": "REPLACE", **write(root)},

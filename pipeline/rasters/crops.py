@@ -1,4 +1,4 @@
-"""Finds green ground that stands above a step. It is a crop, or a lawn on a terrace; no photo tells which."""
+"""Finds ground that stands above a step, and may be the top of a crop, a wood or a hall. No photo tells which."""
 
 from __future__ import annotations
 
@@ -21,6 +21,9 @@ class _CropOptions:
     # From a cereal to maize, m. A lower step joins two cells to one level.
     lowest_m: float = 0.5
     highest_m: float = 4.0
+    # A level of any colour counts if steps of at least a storey make up this share of the outline of such a square.
+    storey_m: float = 2.5
+    walled_share: float = 0.5
     # The edge is steeper than this, also across the cells that have no ground.
     least_slope: float = 0.4
     # The edge is so long, m, and the levels on both sides are so large, m2. A bank falls into narrow levels.
@@ -32,7 +35,7 @@ _OPTIONS = _CropOptions()
 
 
 def measure_crops_m(ground_m: AnyArray, greenness: AnyArray, cell_m: float) -> Singles:
-    """(rows, columns) the height of the crop that may stand on each cell, or 0. Both layers are NaN without ground."""
+    """(rows, columns) the height of what may stand on each cell, or 0. Both layers are NaN without ground."""
     is_ground = np.isfinite(ground_m)
     nearest = ndimage.distance_transform_edt(~is_ground, return_distances=False, return_indices=True)
     source = np.ravel_multi_index(tuple(nearest), ground_m.shape)
@@ -49,12 +52,14 @@ def measure_crops_m(ground_m: AnyArray, greenness: AnyArray, cell_m: float) -> S
     is_large = counts * cell_m**2 > _OPTIONS.least_area_m2
     is_green = np.bincount(level, np.nan_to_num(greenness).ravel()) > LEAF_GREENNESS * counts
     top, foot = level[upper], level[lower]
-    is_edge = is_steep & (top != foot) & (step_m < _OPTIONS.highest_m) & (is_large & is_green)[top] & is_large[foot]
+    edges = np.flatnonzero(is_steep & (top != foot) & is_large[top] & is_large[foot])
 
     crop_m = np.zeros(len(counts), np.float32)
-    for number, rows in rows_by_group(top[is_edge]).items():
-        if len(rows) * cell_m > _OPTIONS.shortest_edge_m:
-            crop_m[number] = np.median(step_m[is_edge][rows])
+    for number, rows in rows_by_group(top[edges]).items():
+        height_m = np.median(step_m[edges[rows]])
+        is_field = is_green[number] and height_m < _OPTIONS.highest_m and len(rows) * cell_m > _OPTIONS.shortest_edge_m
+        is_walled = height_m > _OPTIONS.storey_m and len(rows) > _OPTIONS.walled_share * 4.0 * np.sqrt(counts[number])
+        crop_m[number] = height_m * (is_field or is_walled)
     return crop_m[level[source]]
 
 

@@ -145,6 +145,10 @@ def _describe_datum(facts: RunFacts, found: Assessment) -> Iterator[str]:
         yield "Unknown: the whole map may be tens of metres too high or low."
     elif facts.ingest.height_datum == "takeoff" and not facts.refine.is_tied:
         yield "Heights count from the take-off point."
+    absolute = [figure for figure in (found.horizontal, found.vertical) if figure]
+    if facts.refine.is_tied and any(figure.source is Evidence.PREDICTION for figure in absolute):
+        control = "control points" if facts.refine.control_points else "reference"
+        yield f"The predicted errors are relative to the {control}. Independent checkpoints would test its place."
 
 
 def _describe_shift(facts: RunFacts, found: Assessment) -> str:

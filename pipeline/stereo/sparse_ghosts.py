@@ -1,4 +1,7 @@
-"""Dense depths follow what `fuse` has found: each shares the fate of the nearest sparse point, if that is a ghost."""
+"""Dense depths follow what `fuse` has found: each shares the fate of the nearest sparse point, if that is a ghost.
+
+Near a mirror image, so does each depth below the sparse ground.
+"""
 
 from __future__ import annotations
 
@@ -12,16 +15,18 @@ from scipy.spatial import cKDTree
 
 from pipeline.engine.tables import read_columns
 from pipeline.flight import numpy_column
-from pipeline.fusion.bodies import UPRIGHT
+from pipeline.fusion.bodies import GAP, UPRIGHT
 from pipeline.fusion.ghosts import GhostCause
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import Bools, Floats
 from pipeline.points.geoparquet import coordinates
 from pipeline.points.tiling import rows_by_tile
 
 # A ghost speaks for places within this share of their depth. Water has few sparse points.
-_REACH = {GhostCause.MIRROR: 1.0, GhostCause.DRIFT: 0.4, GhostCause.VEHICLE: 0.15, GhostCause.UNPROVEN: 0.15}
+_REACH = {GhostCause.MIRROR: 2.0, GhostCause.DRIFT: 0.4, GhostCause.VEHICLE: 0.15, GhostCause.UNPROVEN: 0.15}
 # Every so many places tell which tiles a photo sees.
 _SAMPLED = 50
+# So many sparse points show the ground above a place.
+_AROUND = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,10 +54,20 @@ class SparseGhosts:
         rows = rows[to_ghost_m[rows] < reach[nearest[rows]] * depth_m[rows]]
         if len(rows) and (points := _read_tiles(self.points, tiles)):
             # An unproven point is in both tables.
-            rows = rows[to_ghost_m[rows] <= self._index(points).query(stretched[rows])[0]]
+            follows = to_ghost_m[rows] <= self._index(points).query(stretched[rows])[0]
+            by_water = ~follows & (numpy_column(ghosts, "cause") == GhostCause.MIRROR)[nearest[rows]]
+            follows[by_water] = self._is_buried(xyz_m[rows[by_water]], depth_m[rows[by_water]], points)
+            rows = rows[follows]
         of_ghosts = numpy_column(ghosts, "doubt")
         doubt[rows] = np.where(np.isnan(of_ghosts), np.inf, of_ghosts)[nearest[rows]]
         return doubt
+
+    def _is_buried(self, xyz_m: Floats, depth_m: Floats, points: pa.Table) -> Bools:
+        """(n,) whether places lie below all sound points around them, as the mirror image of a bank does."""
+        sound_m = coordinates(points) * self.metres_per_unit
+        tree = cKDTree(sound_m[:, :2], balanced_tree=False)
+        near = np.asarray(tree.query(xyz_m[:, :2], range(1, min(_AROUND, len(sound_m)) + 1))[1])
+        return np.asarray(xyz_m[:, 2] < sound_m[near, 2].min(axis=1) - GAP * depth_m)
 
     def _index(self, table: pa.Table) -> cKDTree:
         return cKDTree(coordinates(table) * self.metres_per_unit * UPRIGHT, balanced_tree=False)

@@ -50,7 +50,15 @@ def test_a_body_under_measured_ground_is_refuted():
     assert judge_box(-6.0, FIRST_STRIP, bare_m=-9.0)[0].all()
 
 
-def test_so_is_one_that_the_next_strip_does_not_show():
+def test_a_floor_that_is_seen_from_the_side_below_a_table_is_sound():
+    floor = lay_out(-44.0, -40.0, -4.0, 4.0, lambda x, _: 24.0 + 0.0 * x)
+    table = lay_out(-70.0, -40.0, -30.0, 30.0, lambda x, _: 27.0 + 0.0 * x)
+    seen, bodies, roof_m = observe(floor, BOTH_STRIPS, table)
+    assert np.isfinite(roof_m[: len(floor)]).mean() > 0.5
+    assert not find_moving_points(seen, bodies, roof_m, bodies.is_in_large).is_refuted.any()
+
+
+def test_a_body_that_the_next_strip_does_not_show_is_refuted():
     assert judge_box(6.0, FIRST_STRIP, bare_m=4.0)[0].all()
 
 
@@ -91,6 +99,6 @@ def test_dense_places_follow_their_nearest_sparse_point(tmp_path):
     ):
         (tmp_path / name).mkdir()
         pq.write_table(pa.table(dict(zip("xyz", xyz.T, strict=True)) | more), tmp_path / name / "t_0_0.parquet")
-    places = np.array([(12.0, 20.0, -9.0), (10.0, 10.0, 0.0), (41.0, 40.0, 5.0), (55.0, 40.0, 5.0)])
+    places = np.array([(12.0, 20.0, -9.0), (10.0, 10.0, 0.0), (41.0, 40.0, 5.0), (55.0, 40.0, 5.0), (2.0, 22.0, -2.0)])
     sparse = SparseGhosts(tmp_path / "points", tmp_path / "ghosts", 100, np.ones(3))
-    assert sparse.measure_doubt(places, np.full(4, 40.0)).tolist() == [np.inf, 0.0, 0.125, 0.0]
+    assert sparse.measure_doubt(places, np.full(5, 40.0)).tolist() == [np.inf, 0.0, 0.125, 0.0, np.inf]

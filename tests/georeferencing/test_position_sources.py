@@ -134,7 +134,8 @@ def test_the_rover_of_a_moving_base_has_no_rtk(flight, recording, tmp_path, monk
 )
 def test_parameters_of_the_second_receiver_in_other_versions(recording, tmp_path, parameters, delay_s, forward_m):
     fixes = write_and_read(tmp_path, recording, equip(RTK)).positions[1]
-    found = describe_receiver(fixes, np.full(len(fixes.time_ns), 6), 1, Autopilot(parameters)).receiver
+    still = np.zeros((len(fixes.time_ns), 2))
+    found = describe_receiver(fixes, np.full(len(still), 6), still, 1, Autopilot(parameters)).receiver
     assert (found.delay_s, found.antenna_m[0]) == pytest.approx((delay_s, forward_m), nan_ok=True)
 
 
@@ -229,7 +230,13 @@ def test_a_glitch_is_named(flight, recording, tmp_path):
 @pytest.mark.parametrize(("heading", "is_rover"), [(1, True), (2, False)])
 def test_px4_names_a_rover_by_its_heading(recording, tmp_path, heading, is_rover):
     fixes = write_and_read(tmp_path, recording, equip(RTK)).positions[1]
-    found = describe_receiver(fixes, np.full(len(fixes.time_ns), 6), 1, Autopilot({"SENS_GNSS1_HDG": heading}))
+    found = describe_receiver(
+        fixes,
+        np.full(len(fixes.time_ns), 6),
+        np.zeros((len(fixes.time_ns), 2)),
+        1,
+        Autopilot({"SENS_GNSS1_HDG": heading}),
+    )
     assert np.isnan(found.sigma_horizontal_m).all() == is_rover
 
 

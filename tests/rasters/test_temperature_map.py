@@ -13,7 +13,7 @@ import pytest
 import rasterio
 from scipy.ndimage import map_coordinates
 
-from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.work import Work
 from pipeline.exports.temperature_map import write_temperature
@@ -105,17 +105,22 @@ def test_a_photo_without_counts_is_left_out(tmp_path, capsys):
     assert np.nanquantile(np.abs(errors), 0.9) < 0.2
     said = capsys.readouterr().err
     assert "leaves out 1 photo without temperatures (0.jpg: only a picture)" in said
-    assert "wrong places" not in said
 
 
 @pytest.mark.slow
-def test_cold_corners_and_a_picture_of_another_view_get_warnings(tmp_path, capsys):
+def test_cold_corners_get_a_warning(tmp_path, capsys):
     rows, columns = np.indices(photo().shape[:2])
     corners = -2.0 * (((rows - 139.5) / 112) ** 2 + ((columns - 159.5) / 128) ** 2)
-    other = picture_of(np.random.default_rng(0).random((28, 32)), 10)
-    summary, *_ = write(tmp_path, lambda _, celsius: flir_jpeg(flir_counts(0.01 * celsius + corners), other))
+    summary, *_ = write(tmp_path, lambda _, celsius: flir_jpeg(flir_counts(0.01 * celsius + corners)))
     assert re.search(r"-4\.[0-2] K in their corners", summary)
-    assert re.search(r"up to 4\.[0-2] K(.|\n)*wrong places", capsys.readouterr().err)
+    assert re.search(r"up to 4\.[0-2] K", capsys.readouterr().err)
+
+
+@pytest.mark.slow
+def test_a_picture_of_another_view_gives_no_map(tmp_path):
+    other = picture_of(np.random.default_rng(0).random((28, 32)), 10)
+    with pytest.raises(InputError, match="E-THERMAL-07"):
+        write(tmp_path, lambda _, celsius: flir_jpeg(flir_counts(celsius), other))
 
 
 @pytest.mark.slow

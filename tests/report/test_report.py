@@ -603,7 +603,10 @@ def test_the_worst_places_include_those_that_are_not_typical(small_run: Path) ->
     pairs = [replace(blank, jacobian=jacobian, frames=np.tile([2 * i, 2 * i + 1], (30, 1))) for i in range(10)]
     found = summarize_accuracy(spread_places(pairs, {0}), errors, small_run / "points")
     assert found["within_m"] == found["local_m"]
-    assert found["worst_m"] == pytest.approx(2.0 * np.hypot(1.0, found["local_m"]), rel=0.05)
+    # Any point may lie at the uncertain place, or at the nine others.
+    local_m = pq.read_table(small_run / "points")["sigma_local_m"].to_numpy()
+    within_m = np.hypot(local_m[:, None], np.eye(10)[0])
+    assert found["worst_m"] == pytest.approx(2.0 * np.quantile(within_m, 0.95), rel=0.05)
 
 
 def test_the_answer_has_the_horizontal_error_of_a_typical_point(small_run: Path) -> None:

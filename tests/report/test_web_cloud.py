@@ -219,10 +219,12 @@ def test_the_mouse_turns_and_zooms_and_a_missing_file_is_named(folder, tmp_path)
 def test_the_sigma_of_a_distance_fits_its_true_error(small_flight, folder):
     points, true = list_true_points(small_flight, folder / "run")
     # All pairs share one draw of the scale's error, which may be near zero. So the truth gets a usual one instead.
+    # `test_scale_sigma.py` tests the size of its sigma over many draws.
     first, second = draw_pairs(true, 5000)["any"].T
     mapped_m, true_m = (np.linalg.norm(xyz[first] - xyz[second], axis=1) for xyz in (points[XYZ].to_numpy(), true))
-    usual_error = norm.ppf(0.75) * read_site(folder / "site")["errors"]["map"]
-    true = true * np.median(mapped_m / true_m) / (1.0 + usual_error)
+    scale, scale_sigma = np.median(mapped_m / true_m), read_site(folder / "site")["errors"]["map"]
+    assert abs(scale - 1.0) < 3.0 * scale_sigma
+    true = true * scale / (1.0 + norm.ppf(0.75) * scale_sigma)
     with opened(chromium()) as tab:
         tab.value((folder / "site" / "files" / "web_offsets.js").read_text(encoding="utf-8"))
         for pairs in draw_pairs(true, 5000).values():

@@ -79,6 +79,12 @@ def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Wor
         raise errors[0]
     site = replace(site, views=tuple(v for v, one in zip(site.views, found, strict=True) if isinstance(one, _Sample)))
     samples = [one for one in found if isinstance(one, _Sample)]
+    if np.median([one.correlation for one in samples]) < _LEAST_CORRELATION:
+        raise InputError(
+            "E-THERMAL-07", "the temperatures would lie in the wrong places", where=site.views[0].photo.image.location,
+            found="pictures that do not show the same view as their counts",
+            hint="fly again without the camera's zoom, and without its blending with the colour photo",
+        )  # fmt: skip
     site = _add_lenses(site, samples)
     cells = [_sample_cells(site, view, one.celsius) for view, one in zip(site.views, samples, strict=True)]
     drift = estimate_drift(site, cells)
@@ -91,11 +97,6 @@ def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Wor
     if errors:
         first = f"{Path(errors[0].where).name}: {errors[0].found}"
         warnings.append(f"the map leaves out {pluralize(len(errors), 'photo')} without temperatures ({first})")
-    if np.median([one.correlation for one in samples]) < _LEAST_CORRELATION:
-        warnings.append(
-            "the temperatures may lie in the wrong places: the pictures of the photos do not show the same as their "
-            "counts. Turn off the camera's zoom, and its blending with the colour photo"
-        )
     read: Callable[[ImageFile], Singles] = partial(read_celsius, settings)
     if settings.correct_drift:
         read = partial(drift.remove_from, read)

@@ -48,6 +48,7 @@ WORKFLOW_BYTES = Limit(4 << 20, "bytes in a workflow file", "name folders or pat
 CALIBRATION_BYTES = Limit(1 << 20, "bytes in a calibration file", _WRONG_FILE)
 NESTING = Limit(32, "levels of nesting", _WRONG_FILE)
 ULOG_FIELDS = Limit(1_000_000, "fields in the topics of a ULog", _WRONG_FILE)
+UNPACKED_BYTES = Limit(8 << 30, "bytes in a .zip or .gz file of tiles", "unpack it yourself")
 DJI_BYTES = Limit(128 << 20, "bytes in a DJI flight record", _WRONG_FILE)
 # 8 hours at 100 a second.
 DJI_MESSAGES = Limit(3_000_000, "messages in a DJI flight record", _WRONG_FILE)

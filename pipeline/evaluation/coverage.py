@@ -30,7 +30,7 @@ class TileAccount:
 
     @classmethod
     def of(cls, found: TileSet, given: str | Sequence[str] | None, urls: Mapping[Path, str]) -> Self:
-        """`urls` has the source of each tile that is a download."""
+        """`urls` has the source of each tile that is a download, or comes from an archive."""
         paths = sorted({*(tile.path for tile in found.tiles), *found.errors, *found.copies})
         inputs = [name if is_url(name) else str(Path(name).expanduser()) for name in as_list(given)]
         local = [path for path in paths if path not in urls]

@@ -51,6 +51,7 @@ from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.planes import fit_normals, measure_noise
 from pipeline.geometry.poses import CameraPose
+from pipeline.readers.archives import is_packed
 from pipeline.readers.files import find_remote_tiles, find_tiles
 from pipeline.readers.lidar._kept_returns import KeptReturns
 from pipeline.readers.lidar.depth_images import read_depth_image
@@ -415,7 +416,9 @@ def _read_local_tiles(
     lidar: str | tuple[str, ...], height_datum: str | None, crs: str | None, *, local: bool
 ) -> tuple[LidarTile, ...]:
     read = partial(read_stated_tile, height_datum=height_datum, local=local, crs=crs)
-    return read_tile_set(find_tiles(lidar), read, lidar).tiles
+    paths = find_tiles(lidar)
+    # Archives are unpacked only when the stage runs.
+    return () if any(map(is_packed, paths)) else read_tile_set(paths, read, lidar).tiles
 
 
 def is_local(facts: IngestFacts | Json) -> bool:

@@ -34,6 +34,7 @@ from pipeline.geodesy.vertical_datums import (
 )
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
+from pipeline.readers.archives import is_packed
 from pipeline.readers.files import ImageNames, find_reference_files
 from pipeline.readers.text.control_points import GcpImagePoint, GcpList, load_control_points
 from pipeline.readers.text.known_lengths import surveyed_list
@@ -99,9 +100,9 @@ def with_expected_datum(setting: Callable[[str], Any], facts: IngestFacts) -> In
     if datum is None and (reference := setting("refine.reference")):
         from pipeline.georeferencing.reference_tiles import read_reference_tiles, reference_datum  # noqa: PLC0415 - slow
 
-        paths = [file for file in find_reference_files(reference) if isinstance(file, Path)]
+        paths = [file for file in find_reference_files(reference) if isinstance(file, Path) and not is_packed(file)]
         tiles = read_reference_tiles(paths, setting("refine.reference_height_datum"), setting("refine.reference_crs"))
-        # Remote tiles are not read before the stage runs; any known datum lets the checks pass.
+        # Remote and packed tiles are not read before the stage runs; any known datum lets the checks pass.
         datum = reference_datum(tiles[0], facts, geoid) if tiles else MapDatum(ELLIPSOIDAL, ELLIPSOIDAL).to_record()
     return with_map_datum(facts, datum)
 

@@ -26,6 +26,7 @@ from pipeline.engine.extras import missing_package_error
 from pipeline.engine.progress import list_first, pluralize
 from pipeline.engine.storage import call_storage, find_filesystem, is_missing, open_file
 from pipeline.readers._folder_walk import EntryKind, is_hidden, walk_folder, without_doubles
+from pipeline.readers.archives import PACKED_SUFFIXES, is_packed, list_packed_names, unpack
 from pipeline.readers.mask_names import MASK_SUFFIXES, is_mask, select_masks
 
 IMAGE_SUFFIXES = (".jpg", ".jpeg", ".tif", ".tiff", ".png")
@@ -538,13 +539,39 @@ def find_remote_tiles(tiles: str | Sequence[str]) -> list[str]:
 
 def _prefer_tiles(files: Collection[str]) -> list[str]:
     """Of the files of a folder, the LiDAR tiles; only without any, the rasters. Beside tiles, these may be photos."""
-    kinds = ([file for file in files if file.lower().endswith(ends)] for ends in (TILE_SUFFIXES, RASTER_SUFFIXES))
-    return next(filter(None, kinds), [])
+    return _select_heights(files, TILE_SUFFIXES) or _select_heights(files, RASTER_SUFFIXES)
+
+
+def _select_heights(files: Collection[str], suffixes: tuple[str, ...]) -> list[str]:
+    """The files with these suffixes, and the archives with such a file that is not among them."""
+    plain = [file for file in files if file.lower().endswith(suffixes)]
+    stems = {stem(file).lower() for file in plain}
+
+    def adds_heights(archive: str) -> bool:
+        names = (name.lower() for name in list_packed_names(Path(archive)))
+        return any(name.endswith(suffixes) and stem(name) not in stems for name in names)
+
+    return plain + [file for file in files if is_packed(file) and adds_heights(file)]
+
+
+def unpack_tiles(archive: Path, cache: Path) -> list[Path]:
+    """The tiles of an archive, or else its rasters. Their sidecars lie beside them."""
+    files = unpack(archive, cache)
+    # A `.gz` file holds only one, so its sidecars are outside.
+    for beside in with_sidecars([archive])[1:]:
+        shutil.copy(beside, files[0].parent)
+    if not (tiles := _prefer_tiles([str(file) for file in files if not is_packed(file)])):
+        raise InputError(
+            "E-LIDAR-01", "no LiDAR tiles found", where=str(archive), found=list_first([one.name for one in files]),
+            expected="a .las or .laz file, or a raster of heights", hint="if it holds further archives, unpack it",
+        )  # fmt: skip
+    return [*map(Path, tiles)]
 
 
 def with_sidecars(files: Sequence[Path | str]) -> list[Path | str]:
     """The files, and those beside a local raster that give its place, CRS or unit."""
     rasters = [file for file in files if isinstance(file, Path) and file.suffix.lower() not in TILE_SUFFIXES]
+    rasters = [file.with_suffix("") if file.suffix.lower() == ".gz" else file for file in rasters]
     beside = (file.with_suffix(end) for file in rasters for end in (".prj", ".hdr", ".tfw", f"{file.suffix}.aux.xml"))
     return [*files, *filter(Path.is_file, beside)]
 
@@ -552,7 +579,10 @@ def with_sidecars(files: Sequence[Path | str]) -> list[Path | str]:
 def find_reference_files(named: str | Sequence[str]) -> list[Path | str]:
     """The LiDAR tiles and rasters of heights that `refine.reference` names: paths, and URLs as texts."""
     hint = "check refine.reference; in a workflow file, paths start at the folder of that file"
-    found = _find_each(as_list(named), (*TILE_SUFFIXES, *RASTER_SUFFIXES), "E-LIDAR-01", "no reference found", hint)
+    suffixes = (*TILE_SUFFIXES, *RASTER_SUFFIXES)
+    found = _find_each(as_list(named), (*suffixes, *PACKED_SUFFIXES), "E-LIDAR-01", "no reference found", hint)
+    if usable := _select_heights(found, suffixes):
+        found -= {file for file in found if is_packed(file)} - {*usable}
     return [file if is_url(file) else Path(file).absolute() for file in without_doubles(found)]
 
 
@@ -564,7 +594,8 @@ def find_tiles(tiles: str | Sequence[str]) -> tuple[Path, ...]:
             continue
         path = Path(text).expanduser()
         if path.is_dir():
-            matches = sorted(map(Path, _prefer_tiles(find_files(str(path), (*TILE_SUFFIXES, *RASTER_SUFFIXES)))))
+            files = find_files(str(path), (*TILE_SUFFIXES, *RASTER_SUFFIXES, *PACKED_SUFFIXES))
+            matches = sorted(map(Path, _prefer_tiles(files)))
         elif path.is_file():
             matches = [path]
         else:

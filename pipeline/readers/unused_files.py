@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import zipfile
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -16,6 +15,7 @@ from pipeline.engine.facts import UnusedInputs
 from pipeline.engine.progress import pluralize
 from pipeline.engine.text_encodings import decode_text
 from pipeline.readers._folder_walk import EntryKind, walk_folder
+from pipeline.readers.archives import is_packed, list_packed_names
 from pipeline.readers.files import (
     ARCHIVE_SUFFIXES,
     BAG_SUFFIXES,
@@ -195,12 +195,11 @@ def _find_tile_reason(location: str, used_names: Collection[str]) -> Reason:
     if not name.endswith((*ARCHIVE_SUFFIXES, *_OTHER_CLOUDS)):
         return Reason.UNKNOWN
     inside = [location]
-    if name.endswith(".zip") and not is_url(location):
-        with suppress(OSError, ValueError, NotImplementedError, zipfile.BadZipFile), zipfile.ZipFile(location) as file:
-            tiles = [one for one in file.namelist() if one.lower().endswith(TILE_SUFFIXES)]
-            inside = tiles or [
-                one for one in file.namelist() if one.lower().endswith((*RASTER_SUFFIXES, *ARCHIVE_SUFFIXES))
-            ]
+    if is_packed(name) and not is_url(location) and (names := list_packed_names(Path(location))):
+        tiles = [one for one in names if one.lower().endswith(TILE_SUFFIXES)]
+        inside = tiles or [one for one in names if one.lower().endswith((*RASTER_SUFFIXES, *ARCHIVE_SUFFIXES))]
+        if any(one.lower().endswith(RASTER_SUFFIXES) and _bare_name(one) not in used_names for one in inside):
+            return Reason.RASTER
     if all(_bare_name(one) in used_names for one in inside):
         return Reason.COPY if inside else Reason.UNKNOWN
     return Reason.ARCHIVE if name.endswith(ARCHIVE_SUFFIXES) else Reason.CLOUD_FORMAT

@@ -27,11 +27,12 @@ from pipeline.georeferencing.reference_tiles import (
     reference_datum,
     with_map_grid,
 )
+from pipeline.readers.archives import is_packed
 from pipeline.readers.files import find_reference_files
 from pipeline.readers.lidar._kept_returns import KeptReturns
+from pipeline.readers.lidar.tile_copies import fetch_tiles
 from pipeline.readers.lidar.tile_sets import check_extents
 from pipeline.readers.lidar.tiles import LidarTile
-from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS, ReferenceSurface, SurveyTraits
 from pipeline.refinement.control.surface_shift import SEARCH_M
 from stages.runs._own_exports import without_own_exports
@@ -45,7 +46,7 @@ _REACH = 2.5
 def check_reference(config: RefineConfig, facts: IngestFacts, geoid: GeoidSetting) -> None:
     """Raises the errors that the headers of local files show; `facts` have the datum that the map will get."""
     files = find_reference_files(require(config.reference))
-    if all(isinstance(file, Path) for file in files):
+    if all(isinstance(file, Path) and not is_packed(file) for file in files):
         found = read_reference_set(
             map(Path, files), config.reference_height_datum, config.reference_crs, config.reference
         )
@@ -108,14 +109,11 @@ def load_reference_surface(context: Context, config: RefineConfig, log: Flight) 
 
 def _read_tiles(context: Context, config: RefineConfig) -> TileAccount:
     """The files of the reference; warns of those that cannot be used."""
-    files = find_reference_files(require(config.reference))
-    remote = [file for file in files if isinstance(file, str)]
-    urls = dict(zip(map(Path, copy_remote_files(context, remote)), remote, strict=True))
-    paths = [*(file for file in files if isinstance(file, Path)), *urls]
-    found = read_reference_set(paths, config.reference_height_datum, config.reference_crs, config.reference)
+    files = fetch_tiles(context, find_reference_files(require(config.reference)))
+    found = read_reference_set(files.paths, config.reference_height_datum, config.reference_crs, config.reference)
     found = without_own_exports(context, found)
     with name_reference_keys():
-        account = TileAccount.of(check_extents(found, config.reference), config.reference, urls)
+        account = TileAccount.of(check_extents(found, config.reference), config.reference, files.sources)
     for text in account.list_warnings():
         context.warn(text.replace("score.lidar", "refine.reference"))
     return account

@@ -62,9 +62,9 @@ from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.readers.files import find_logs, find_remote_tiles, find_tiles
 from pipeline.readers.lidar._kept_returns import KeptReturns
 from pipeline.readers.lidar.depth_images import find_depth_images
+from pipeline.readers.lidar.tile_copies import fetch_tiles
 from pipeline.readers.lidar.tile_sets import check_extents, read_stated_tile, read_tile_set
 from pipeline.readers.lidar.tiles import LidarTile, read_tile
-from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.readers.text.known_lengths import surveyed_list
 from stages.runs._own_exports import without_own_exports
 from stages.runs.loading import (
@@ -245,11 +245,11 @@ def read_tiles(
     context: Context, lidar: str | tuple[str, ...], height_datum: str | None, crs: str | None
 ) -> TileAccount:
     """The headers of the tiles; warns of the files that cannot be used."""
-    local, remote = is_local(load_map_facts(context)), find_remote_tiles(lidar)
-    urls = dict(zip(map(Path, copy_remote_files(context, remote)), remote, strict=True))
+    local = is_local(load_map_facts(context))
+    files = fetch_tiles(context, [*find_tiles(lidar), *find_remote_tiles(lidar)])
     read = partial(read_stated_tile, height_datum=height_datum, local=local, crs=crs)
-    found = check_extents(read_tile_set((*find_tiles(lidar), *urls), read, lidar), lidar)
-    account = TileAccount.of(without_own_exports(context, found), lidar, urls)
+    found = check_extents(read_tile_set(files.paths, read, lidar), lidar)
+    account = TileAccount.of(without_own_exports(context, found), lidar, files.sources)
     for text in account.list_warnings():
         context.warn(text)
     if account.unused:

@@ -1,17 +1,21 @@
-"""Lets GDAL read a projection that the GeoTIFF keys of a tile give by its parameters."""
+"""GeoTIFF keys: those of a raster, and the projection that those of a tile give by its parameters."""
 
 from __future__ import annotations
 
 import io
 import struct
 from collections.abc import Sequence
+from pathlib import Path
 
 import laspy
 import numpy as np
 import pyproj
 from PIL import Image, TiffImagePlugin, TiffTags
 
+from pipeline.engine.library_warnings import ignore_warnings
+
 _DIRECTORY, _DOUBLES, _TEXTS, _PIXEL_SCALE, _TIE_POINT = 34735, 34736, 34737, 33550, 33922
+_BIG_TIFF = 43
 
 
 def read_projection(records: Sequence[laspy.VLR]) -> pyproj.CRS | None:
@@ -27,6 +31,17 @@ def read_projection(records: Sequence[laspy.VLR]) -> pyproj.CRS | None:
         return None
     found = found.sub_crs_list[0] if found and found.is_compound else found
     return found if found and found.is_projected else None
+
+
+def read_tiff_keys(path: Path) -> dict[int, int]:
+    """The keys of a GeoTIFF whose values are codes."""
+    with path.open("rb") as file, ignore_warnings(UserWarning):
+        head = file.read(16)
+        tags = TiffImagePlugin.ImageFileDirectory_v2(head if head[2] == _BIG_TIFF else head[:8])
+        file.seek(tags.next)
+        tags.load(file)
+        directory = tags.get(_DIRECTORY, ())
+    return dict(zip(directory[4::4], directory[7::4], strict=False))
 
 
 def _write_tiff(stored: dict[int, bytes]) -> bytes:

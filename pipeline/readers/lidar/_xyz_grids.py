@@ -6,6 +6,7 @@ import re
 from dataclasses import dataclass
 from functools import lru_cache
 from html import unescape
+from io import BytesIO
 from pathlib import Path
 
 import numpy as np
@@ -14,11 +15,17 @@ from pyproj.exceptions import CRSError
 
 from pipeline.engine.errors import InputError
 from pipeline.geometry.arrays import Floats, Ints
+from pipeline.readers.text.column_names import CONTROL_COLUMNS, ColumnPatterns, match_columns
 
 _HEAD_BYTES = 4096
 _NUMBER = re.compile(r"[-+]?(\d+[.,]?\d*|[.,]\d+)(e[-+]?\d+)?", re.IGNORECASE)
-# How the names of x, y and z begin in a header.
-_NAMES = (("x", "east", "lon", "rechts", "ost"), ("y", "north", "lat", "hoch", "nord"), ("z", "alt", "hei", "elev"))
+_COLUMNS: ColumnPatterns = {
+    "x": (*CONTROL_COLUMNS["x"], "(rechts|ost)(wert)?"),
+    "y": (*CONTROL_COLUMNS["y"], "(hoch|nord)(wert)?"),
+    "z": (*CONTROL_COLUMNS["z"], "h|h(o|oe|ö)he"),
+}
+# Some servers append their web page to a file.
+_MARKUP = re.compile(rb"\n\s*<")
 # Coordinates are rounded when they are written, by up to this share of a cell.
 _ROUNDING = 0.2
 # Scattered points fit a grid of their last digit, and fill far less of it.
@@ -34,6 +41,7 @@ class XyzGrid:
     north: float
     cell: tuple[float, float]  # along x and y
     crs_wkt: str | None
+    unit: str  # of the heights, if the header names it
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +52,7 @@ class _Layout:
     separator: str
     decimal: str
     columns: tuple[int, ...]  # of x, y and z
+    unit: str  # of z, or empty
 
 
 def is_xyz_grid(path: Path) -> bool:
@@ -54,14 +63,16 @@ def is_xyz_grid(path: Path) -> bool:
 def read_xyz_grid(path: Path) -> XyzGrid:
     """Its CRS is that of a `.prj` or `.aux.xml` beside it."""
     state = path.stat()
-    heights, west, north, cell = _read_cells(path, (state.st_mtime_ns, state.st_size))
-    return XyzGrid(heights, west, north, cell, _read_crs(path))
+    if (layout := _find_layout(path)) is None:
+        raise _error(path, "no numbers")
+    heights, west, north, cell = _read_cells(path, layout, (state.st_mtime_ns, state.st_size))
+    return XyzGrid(heights, west, north, cell, _read_crs(path), layout.unit)
 
 
 def _find_layout(path: Path) -> _Layout | None:
     try:
         with path.open("rb") as file:
-            lines = file.read(_HEAD_BYTES).decode("utf-8-sig", "replace").splitlines()
+            lines = _MARKUP.split(file.read(_HEAD_BYTES))[0].decode("utf-8-sig", "replace").splitlines()
     except OSError:
         return None
     header: list[str] = []
@@ -70,9 +81,10 @@ def _find_layout(path: Path) -> _Layout | None:
             continue
         separator = ";" if ";" in line else r"\s+" if len(line.split()) >= 3 and ", " not in line else ","
         fields = [field.strip('"\t ') for field in re.split(separator, line.strip().rstrip(";,"))]
-        if len(fields) >= 3 and all(map(_NUMBER.fullmatch, fields[:3])):
+        columns, unit = _find_columns(header, path) if header else ((0, 1, 2), "")
+        if len(fields) > max(columns) and all(_NUMBER.fullmatch(fields[column]) for column in columns):
             has_commas = separator != "," and any("," in later for later in lines[number:])
-            return _Layout(number, separator, "," if has_commas else ".", _find_columns(header))
+            return _Layout(number, separator, "," if has_commas else ".", columns, unit)
         # Other grids have a header of several lines.
         if header or len(fields) < 3:
             return None
@@ -80,16 +92,25 @@ def _find_layout(path: Path) -> _Layout | None:
     return None
 
 
-def _find_columns(header: list[str]) -> tuple[int, ...]:
-    """By their names, if these tell; otherwise the first three."""
-    found = [[k for k, name in enumerate(header) if name.lower().startswith(starts)] for starts in _NAMES]
-    return tuple(columns[0] for columns in found) if all(found) else (0, 1, 2)
+def _find_columns(header: list[str], path: Path) -> tuple[tuple[int, ...], str]:
+    """Those of x, y and z, and the unit of z. Where no name tells x and y, they are the first three."""
+    found = {key: columns[0] for key, columns in match_columns(header, _COLUMNS).items()}
+    if not {"x", "y"} <= found.keys():
+        return (0, 1, 2), ""
+    x, y = found["x"].index, found["y"].index
+    if "z" in found:
+        return (x, y, found["z"].index), found["z"].unit
+    if len(others := {*range(len(header))} - {x, y}) != 1:
+        raise _error(path, f"the columns {', '.join(header)[:200]}", "name the column of the heights z")
+    return (x, y, *others), ""
 
 
 # A run opens each file several times.
 @lru_cache(maxsize=4)
-def _read_cells(path: Path, _version: tuple[int, int]) -> tuple[Floats, float, float, tuple[float, float]]:
-    x, y, z = _read_lines(path).T
+def _read_cells(
+    path: Path, layout: _Layout, _version: tuple[int, int]
+) -> tuple[Floats, float, float, tuple[float, float]]:
+    x, y, z = _read_lines(path, layout).T
     column, width = _number_cells(x, path)
     row, height = _number_cells(-y, path)
     shape = int(row.max()) + 1, int(column.max()) + 1
@@ -100,16 +121,14 @@ def _read_cells(path: Path, _version: tuple[int, int]) -> tuple[Floats, float, f
     return heights, float(x.min()) - width / 2.0, float(y.max()) + height / 2.0, (width, height)
 
 
-def _read_lines(path: Path) -> Floats:
+def _read_lines(path: Path, layout: _Layout) -> Floats:
     """(n, 3) x, y and z."""
     import pandas as pd  # noqa: PLC0415 - slow
 
-    layout = _find_layout(path)
-    if layout is None:
-        raise _error(path, "no numbers")
     try:
+        lines = BytesIO(_MARKUP.split(path.read_bytes(), maxsplit=1)[0])
         table = pd.read_csv(
-            path, sep=layout.separator, decimal=layout.decimal, header=None, skiprows=layout.skipped, comment="#",
+            lines, sep=layout.separator, decimal=layout.decimal, header=None, skiprows=layout.skipped, comment="#",
             usecols=layout.columns, dtype=np.float64, encoding="utf-8-sig", encoding_errors="replace",
         )  # fmt: skip
     except (ValueError, OSError) as error:

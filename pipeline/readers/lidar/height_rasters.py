@@ -22,7 +22,14 @@ from pipeline.geodesy.enu import IdentityTransform
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.readers.files import TILE_SUFFIXES
 from pipeline.readers.lidar._xyz_grids import is_xyz_grid, read_xyz_grid
-from pipeline.readers.lidar.tiles import LidarTile, check_local_crs, complete_crs, has_heights, read_tile
+from pipeline.readers.lidar.tiles import (
+    LidarTile,
+    check_local_crs,
+    complete_crs,
+    has_heights,
+    read_tile,
+    read_vertical_unit,
+)
 from pipeline.readers.text.positions_crs import coordinate_units_m
 from pipeline.readers.text.text_table import is_impossible_height
 from pipeline.readers.text.typed_text import LENGTHS, plain_name
@@ -164,6 +171,9 @@ def _stated_crs_and_unit(raster: Any, path: Path) -> tuple[CRS | None, float | N
     usual_m, unit = coordinate_units_m(crs)[1], raster.units[0] or ""
     of_crs = crs.axis_info[-1].unit_name if crs and has_heights(crs) else ""
     if plain_name(unit) in {"", "unknown", "unspecified", "none", plain_name(of_crs)}:
+        # GDAL takes the unit of the vertical code, whatever this key says.
+        if raster.driver == "GTiff" and (of_key := read_vertical_unit(path)):
+            return crs, usual_m if math.isclose(of_key[1], usual_m, rel_tol=1e-5) else of_key[1]
         return crs, usual_m if of_crs else None
     hint = f"state the true unit, m or ft: gdal_edit -units UNIT {path.name}"
     if (unit_m := LENGTHS.get(plain_name(unit))) is None:
@@ -236,6 +246,7 @@ def _open_xyz_grid(path: Path) -> Iterator[Any]:
         ) as raster,
     ):
         raster.write(grid.heights, 1)
+        raster.units = (grid.unit,)
         yield raster
 
 

@@ -11,7 +11,7 @@ from pipeline.geodesy.vertical_datums import CONTROL
 from pipeline.readers.files import as_list
 from pipeline.readers.lidar.decoding import find_true_extent, run_decoder
 from pipeline.readers.lidar.height_rasters import read_height_tile
-from pipeline.readers.lidar.tiles import LidarTile, overrule_header
+from pipeline.readers.lidar.tiles import LidarTile, allow_for_zone_prefix, overrule_header
 
 _TileError = InputError | MissingInformationError
 
@@ -29,7 +29,7 @@ class TileSet:
 def read_stated_tile(path: Path, height_datum: str | None, crs: str | None, *, local: bool = False) -> LidarTile:
     """The header of a tile or a raster, with the user's settings. Heights without a datum stay as they are."""
     tile = read_height_tile(path, height_datum or CONTROL, local=local, crs=crs)
-    return tile if local else overrule_header(tile, height_datum, crs)
+    return tile if local else allow_for_zone_prefix(overrule_header(tile, height_datum, crs))
 
 
 def read_tile_set(

@@ -29,7 +29,7 @@ from pipeline.geodesy.enu import IdentityTransform, is_engineering
 from pipeline.geodesy.units import compound_crs, horizontal_part, with_unit
 from pipeline.geodesy.vertical_datums import CONTROL, ELLIPSOIDAL, VERTICAL_EPSG, parse_height_datum, vertical_in_unit
 from pipeline.geometry.arrays import Floats, Ints, covariances_from_columns
-from pipeline.readers.lidar._geotiff_keys import read_projection
+from pipeline.readers.lidar._geotiff_keys import read_projection, read_tiff_keys
 from pipeline.readers.text.positions_crs import parse_crs_line
 
 # GeoTIFF keys (OGC 19-008r4, annex B; GeoTIFF 1.0 revision 1.8.2, 6.3.3 and 6.3.4).
@@ -40,6 +40,7 @@ _FIRST_CODE, _LAST_CODE = 1024, 32766
 # Yellow Sea 1956, Baltic Sea and Caspian Sea. They imply no unit.
 _GEOTIFF1_ELLIPSOIDS = range(5001, 5034)
 _GEOTIFF1_VERTICAL = {5101: 5701, 5102: 7968, 5103: 5703, 5104: 5736, 5105: 5705, 5106: 5611}
+_ZONE_M = 1e6
 _LIBLAS_WKT = ("liblas", 2112)
 _CRS_HINT = "state the CRS of its data sheet, as in --set score.lidar_crs=EPSG:32617+5703"
 
@@ -120,6 +121,22 @@ def overrule_header(tile: LidarTile, height_datum: str | None, crs: str | None) 
     return replace(tile, crs_wkt=stated.to_wkt(), overruled=own.name)
 
 
+def allow_for_zone_prefix(tile: LidarTile) -> LidarTile:
+    """Some agencies write the number of the UTM zone before each easting. No true easting has seven digits."""
+    prefix = int(tile.minimum[0] // _ZONE_M)
+    if prefix < 1 or (crs := pyproj.CRS(tile.crs_wkt)).utm_zone not in {f"{prefix}N", f"{prefix}S"}:
+        return tile
+    described = crs.to_json_dict()
+    for part in (described, *described.get("components", ())[:1]):
+        part.pop("id", None)
+    conversion = part["conversion"]
+    conversion.pop("id", None)
+    conversion["name"] = "UTM with the zone before each easting"
+    part["name"] += " (zE-N)"
+    next(one for one in conversion["parameters"] if one["name"] == "False easting")["value"] += prefix * _ZONE_M
+    return replace(tile, crs_wkt=pyproj.CRS(described).to_wkt())
+
+
 def check_local_crs(crs: pyproj.CRS | None, path: Path) -> None:
     """Refuses a tile whose CRS cannot be that of a run in local coordinates."""
     if crs is not None and not is_engineering(crs):
@@ -197,9 +214,14 @@ def _geokeys(header: laspy.LasHeader) -> dict[int, int]:
     return {}
 
 
+def read_vertical_unit(path: Path) -> tuple[str, float] | None:
+    """Name and length in metres of the unit that the keys of a GeoTIFF give its heights."""
+    return _linear_unit(read_tiff_keys(path), _VERTICAL_UNITS)
+
+
 def _linear_unit(keys: dict[int, int], key: int) -> tuple[str, float] | None:
     """Name and length in metres of the unit that a key names."""
-    units = get_units_map("EPSG", "linear").values()
+    units = get_units_map("EPSG", "linear").values() if key in keys else ()
     return next(((unit.name, unit.conv_factor) for unit in units if unit.code == str(keys.get(key))), None)
 
 

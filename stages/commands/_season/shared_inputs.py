@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from itertools import filterfalse
 from pathlib import Path
 
 import numpy as np
@@ -19,6 +20,7 @@ from pipeline.geodesy._local_grids import make_transformer
 from pipeline.geodesy.enu import is_engineering
 from pipeline.geodesy.units import horizontal_part, metres_per_unit
 from pipeline.geometry.arrays import Floats
+from pipeline.readers.archives import is_packed
 from pipeline.readers.files import (
     ImageNames,
     as_list,
@@ -65,15 +67,16 @@ def select_tiles(
 ) -> tuple[list[str] | None, list[str]]:
     """The files of `score.lidar` or `refine.reference` near a flight, or None if all are; and warnings.
 
-    Tiles behind a URL count as near.
+    Tiles behind a URL or in an archive count as near.
     """
     local = [name for name in as_list(given) if not is_url(name)]
     remote = [name for name in as_list(given) if is_url(name)]
     usual = {*map(Path, find_tiles(local) if key == "score.lidar" else find_reference_files(local))}
     # A score leaves out the rasters beside LiDAR tiles, but another site may have only a raster.
     files = sorted(usual | {*map(Path, find_reference_files(local))})
-    near, problems = [], []
-    for file in files:
+    near = [*filter(is_packed, files)]
+    problems = []
+    for file in filterfalse(is_packed, files):
         try:
             tile = read_stated_tile(file, height_datum, crs)
         except EpiTransferError as error:

@@ -61,6 +61,10 @@ class FakeContext:
         # Made anew for every run, as the engine does.
         return Path(tempfile.mkdtemp(dir=self.folder.root))
 
+    @property
+    def cache(self) -> Path:
+        return self.folder.cache
+
     def setting(self, key: str) -> Any:
         assert key in STAGES["score"].reads_settings
         return self.settings.get(key, ("epitransfer", "dlt") if key == "depth.methods" else None)

@@ -8,7 +8,7 @@ from typing import Any
 
 from pipeline.engine.causes import describe_contradictions
 from pipeline.engine.errors import InputError
-from pipeline.engine.facts import IngestFacts
+from pipeline.engine.facts import IngestFacts, PairFacts
 from pipeline.engine.findings import describe_flight_shift
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
@@ -44,6 +44,7 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
 
 def _load(config: RefineConfig, context: Context) -> RefineInputs:
     log = _load_log(context)
+    distances = context.facts_of(PairFacts).distances
     return RefineInputs(
         frames=context.read("frames"),
         log=log,
@@ -52,6 +53,7 @@ def _load(config: RefineConfig, context: Context) -> RefineInputs:
         tie_matches=_load_ties(context),
         overruled=overruled_poses_from_table(context.read("first_poses")) if log.first_poses else {},
         survey=partial(load_survey, context, config, log),
+        distance_m=distances.scene_m if distances else None,
     )
 
 

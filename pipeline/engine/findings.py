@@ -24,6 +24,7 @@ from pipeline.engine.causes import OF_SINGLE_POINTS, describe_contradictions
 from pipeline.engine.facts import (
     NO_FIT,
     NO_GROUND,
+    TOO_COARSE,
     ControlFit,
     Estimate,
     FlightShift,
@@ -105,6 +106,7 @@ class Doubt(StrEnum):
     OTHER_HEIGHTS = "heights differ from the reference"
     UNREGISTERED = "map does not fit the reference"
     NO_GROUND = "too little ground"
+    COARSE_REFERENCE = "reference is too coarse"
     LITTLE_SCORED = "little of the map is scored"
     SIGMAS = "sigmas too small"
 
@@ -328,7 +330,7 @@ def can_judge_shape(facts: RunFacts) -> bool:
     if Quantity.WITHIN not in find_reference_kind(facts.score).shows:
         return False
     found = facts.score.registration
-    return found is None or not (found.problem in {NO_FIT, NO_GROUND} or found.is_by_crowns)
+    return found is None or not (found.problem in {NO_FIT, NO_GROUND, TOO_COARSE} or found.is_by_crowns)
 
 
 def has_known_focal_length(facts: RunFacts) -> bool:
@@ -469,6 +471,13 @@ def _no_ground(facts: RunFacts) -> str | None:
     if found is None or found.problem != NO_GROUND or facts.refine.reference:
         return None
     return f"the reference is a terrain model, and {NO_GROUND} to compare with it"
+
+
+def _coarse_reference(facts: RunFacts) -> str | None:
+    found = facts.score.registration
+    if found is None or found.problem != TOO_COARSE:
+        return None
+    return f"its cells of {found.spacing_m:.2g} m do not show this site, so the map is not checked"
 
 
 def _describe_offsets(facts: RunFacts) -> dict[str, str]:
@@ -825,6 +834,11 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
         "The photos show too little bare ground to check the map against a model of the terrain.",
         "Give score.lidar a surface model or the full point cloud, or use checkpoints.",
         _no_ground,
+    ),
+    Doubt.COARSE_REFERENCE: Finding(
+        "The independent survey is too coarse to check the map.",
+        "Give score.lidar a finer model or a point cloud, or use checkpoints.",
+        _coarse_reference,
     ),
     Doubt.LITTLE_SCORED: Finding(
         "Only a small part of the map was compared with an independent survey.",

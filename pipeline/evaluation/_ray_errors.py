@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
+from scipy.spatial import cKDTree
 
 from pipeline.engine._references import RigMounting
 from pipeline.engine.facts import ErrorCheck, Estimate, ScoreFacts
@@ -14,6 +15,7 @@ from pipeline.geometry.arrays import Floats
 from pipeline.geometry.planes import measure_noise
 from pipeline.geometry.robust_fit import fit_most, geman_mcclure
 from pipeline.refinement.control.limits import OUTLIER_SIGMAS
+from pipeline.refinement.control.registration import Registration
 
 # An independent error of half the size adds about a tenth to a sigma.
 _NEGLIGIBLE = 0.5
@@ -31,6 +33,8 @@ class RayErrors(NamedTuple):
     reference_sigma: Floats  # (n,)
     roughness: Floats  # (n,) the scatter of the reference across its local plane
     by_mounting: Floats  # (n, 6) derivatives by a rotation (rad) and a shift (m) of the reference, on the camera's axes
+    place: Floats  # (n, 3) in the map, ENU m
+    by_height: Floats  # (n,) derivative by the height of the reference, 1/m
 
     @classmethod
     def join(cls, parts: Sequence[RayErrors]) -> RayErrors:
@@ -38,11 +42,19 @@ class RayErrors(NamedTuple):
         return cls(*map(np.concatenate, zip(*parts, strict=True)))
 
     def select_smooth(self) -> RayErrors:
-        """Those that the reference can judge: on plants, it has no single depth."""
+        """Those that a sensor on board can judge: on plants, it has no single depth."""
         if not len(self.error):
             return self
         is_smooth = self.roughness < max(OUTLIER_SIGMAS * measure_noise(self.roughness), _SMOOTH_SHARE)
         return RayErrors(*(column[is_smooth] for column in self))
+
+    def select_measured(self, fit: Registration) -> RayErrors:
+        """Those at which a registration has measured the map, with the errors that the survey has there."""
+        sigma_m = np.full(len(fit.around_m), np.nan)
+        sigma_m[fit.measured_rows] = np.hypot(fit.of_survey.sigma_m, fit.unseen_m)
+        nearest = cKDTree(fit.middle_m + fit.around_m).query(self.place)[1]
+        weighed = self._replace(reference_sigma=np.hypot(self.reference_sigma, self.by_height * sigma_m[nearest]))
+        return RayErrors(*(column[np.isfinite(sigma_m[nearest])] for column in weighed))
 
     def check(self) -> ErrorCheck | None:
         """Against the sigmas of the depths."""

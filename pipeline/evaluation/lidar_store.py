@@ -19,6 +19,7 @@ from pipeline.geodesy.crs import CrsTransform, FrameTransform, PolynomialTransfo
 from pipeline.geodesy.enu import SEMI_MAJOR_M, EnuFrame, IdentityTransform
 from pipeline.geodesy.vertical_datums import LOCAL, GeoidSetting
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
+from pipeline.geometry.groups import rows_by_group
 from pipeline.readers.lidar._kept_returns import KeptReturns
 from pipeline.readers.lidar.decoding import (
     ReturnCounts,
@@ -140,6 +141,8 @@ _FIELDS = 4
 _INDEX = np.dtype([("column", "<i4"), ("row", "<i4"), ("piece", "<i4"), ("start", "<i8"), ("count", "<i8")])
 # A return within so many spacings of a point, in the plan, may be among those that it is compared with.
 _AT_POINT_SPACINGS = 2.0
+# Two files may round the same return differently.
+_SAME_RETURN_M = 0.02
 _BLOCK = 65_536
 _MARGIN = 0.1
 # Spacing of the returns that is dense enough, in pixels of the nearest camera.
@@ -217,10 +220,7 @@ class ReturnStore:
         return index[np.lexsort((index["start"], index["piece"], index["row"], index["column"]))]
 
     def _read(self, entry: AnyArray) -> Floats:
-        count = int(entry["count"])
-        with _file(self.folder, int(entry["piece"])).open("rb") as file:
-            file.seek(int(entry["start"]) * _FIELDS * _RECORD.itemsize)
-            stored = np.fromfile(file, _RECORD, _FIELDS * count).reshape(_FIELDS, count).astype(np.float64)
+        stored = _read_stored(self.folder, entry).astype(np.float64)
         stored[0] += float(entry["column"]) * _CELL_M
         stored[1] += float(entry["row"]) * _CELL_M
         stored[:2] *= 1.0 + self.raised_m / SEMI_MAJOR_M
@@ -280,14 +280,42 @@ def store_returns(
     if kept and not kept.is_filled:
         kept.clear()
     index = np.concatenate(entries)
-    np.save(folder / "index.npy", index)
+    paths = tuple(piece.tile.path for _, piece in items)
+    np.save(folder / "index.npy", _remove_repeats(folder, index, paths) if local.from_above else index)
     if not len(index) and seen.by_class.sum():
         raise _only_noise_error(local, seen)
     if seen.by_class[_OWN_CLASSES:].any() and not local.tiles[0].classes:
         _name_own_classes(work, seen)
-    paths = tuple(piece.tile.path for _, piece in items)
     rejected = frozenset(seen.tiles - {paths[piece] for piece in index["piece"]})
     return ReturnStore(folder, tuple(path.stem for path in paths), paths, rejected, local.set_aside)
+
+
+def _remove_repeats(folder: Path, index: AnyArray, paths: Sequence[Path]) -> AnyArray:
+    """The index without the returns that an earlier file holds too, as a buffer or a merged copy does."""
+    index = index.copy()
+    file = np.unique([str(path) for path in paths], return_inverse=True)[1][index["piece"]]
+    cell = np.unique(np.column_stack([index["column"], index["row"]]), axis=0, return_inverse=True)[1].ravel()
+    for rows in rows_by_group(cell).values():
+        files = np.unique(file[rows]).tolist()
+        for later in files[1:]:
+            earlier = np.hstack([_read_stored(folder, entry)[:3] for entry in index[rows[file[rows] < later]]])
+            tree = cKDTree(earlier.T, balanced_tree=False, compact_nodes=False)
+            for row in rows[file[rows] == later]:
+                stored = _read_stored(folder, index[row])
+                is_new = np.isinf(tree.query(stored[:3].T, distance_upper_bound=_SAME_RETURN_M)[0])
+                index["count"][row] = is_new.sum()
+                with _file(folder, int(index["piece"][row])).open("r+b") as out:
+                    out.seek(int(index["start"][row]) * _FIELDS * _RECORD.itemsize)
+                    out.write(np.ascontiguousarray(stored[:, is_new]).data)
+    return index[index["count"] > 0]
+
+
+def _read_stored(folder: Path, entry: AnyArray) -> AnyArray:
+    """(4, n) the returns of a row of the index, from the corner of their cell."""
+    count = int(entry["count"])
+    with _file(folder, int(entry["piece"])).open("rb") as file:
+        file.seek(int(entry["start"]) * _FIELDS * _RECORD.itemsize)
+        return np.fromfile(file, _RECORD, _FIELDS * count).reshape(_FIELDS, count)
 
 
 def write_returns(job: _StoreJob, items: Sequence[tuple[int, TilePiece]]) -> tuple[AnyArray, ReturnCounts]:

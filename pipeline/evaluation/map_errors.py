@@ -141,7 +141,7 @@ def check_map_sigmas(
     gain = np.sum(found.upward * sights[rows], axis=1) / sights[rows, UP]
     local_m2 = (gain * local_m[rows]) ** 2
     shared_m2 = np.maximum(shape_m[rows] ** 2 - local_m[rows] ** 2, 0.0) * np.sum(found.upward**2, axis=1)
-    noise_m = np.hypot(np.maximum(found.survey_sigma_m, stated_m or 0.0), found.unseen_m)
+    noise_m = np.hypot(np.maximum(found.of_survey.sigma_m, stated_m or 0.0), found.unseen_m)
     # The strips of a survey have errors that no scatter shows. Neighbours share them, so they belong to the shape.
     with_strips_m = np.maximum(noise_m, np.hypot(stated_m or USUAL_LIDAR_M, found.unseen_m))
     return MapRegistration(

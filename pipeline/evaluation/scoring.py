@@ -370,7 +370,7 @@ class _FrameShard:
             if removed:
                 scored = _reduce_sigmas(scored, view, removed)
             frame = FrameScore.of(view.frame_id, scored, self.job.max_range_m, len(own.pixels), len(reference.depth_m))
-            frames.append(replace(frame, rays=_sample_rays(scored, view)))
+            frames.append(replace(frame, rays=_sample_rays(scored, view, removed)))
             if has_table:
                 tables.append(_table(scored))
         return Scores(frames, [], [], pa.concat_tables(tables) if has_table else None)
@@ -395,13 +395,14 @@ def _reduce_sigmas(scored: ScoredPixels, view: FrameView, removed: _RemovedShift
     return replace(scored, samples=replace(samples, sigma_m=sigma_m), pose_sigma_m=datum_m)
 
 
-def _sample_rays(scored: ScoredPixels, view: FrameView) -> RayErrors:
+def _sample_rays(scored: ScoredPixels, view: FrameView, removed: _RemovedShift | None) -> RayErrors:
     rows = np.flatnonzero(scored.samples.kept[:, 0])
     rows = rows[:: 1 + len(rows) // _HEIGHTS_PER_FRAME]
     samples = scored.samples.select(rows)
     true_m = scored.reference.depth_m[rows]
     planes = scored.reference.select(rows).planes(view.camera, samples.pixels)
     in_cam = true_m[:, None] * view.camera.rays(samples.pixels)
+    centre = view.pose.centre + (removed.moved_m if removed else 0.0)
     # On a smooth surface, the plane averages the noise of its returns.
     of_plane_m = scored.reference.spread_m / np.sqrt(NEIGHBOURS)
     return RayErrors(
@@ -412,6 +413,8 @@ def _sample_rays(scored: ScoredPixels, view: FrameView) -> RayErrors:
         reference_sigma=np.hypot(of_plane_m, scored.own_sigma_m)[rows] / true_m,
         roughness=scored.reference.spread_m[rows] / (true_m**2 * np.linalg.norm(planes, axis=1)),
         by_mounting=np.hstack([np.cross(in_cam, planes), planes]),
+        place=centre + samples.depth_m[:, :1] * scored.rays_in_enu[rows],
+        by_height=planes @ view.pose.rotation[2],
     )
 
 

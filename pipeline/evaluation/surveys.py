@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import date, timedelta
 from itertools import permutations
@@ -11,19 +11,24 @@ from itertools import permutations
 import numpy as np
 from pyproj import CRS
 
-from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.errors import EmptyResultError, MissingInformationError
 from pipeline.engine.facts import HeightModel
 from pipeline.engine.progress import list_first, pluralize
 from pipeline.engine.work import Work
 from pipeline.evaluation.lidar_store import LidarSurvey
+from pipeline.evaluation.tile_contents import (
+    is_above_ground,
+    lies_far_below,
+    measure_cell_m,
+    sample_heights,
+    sample_places,
+    stands_on,
+)
 from pipeline.geodesy.crs import crs_height_datum
 from pipeline.geodesy.vertical_datums import UNCONVERTIBLE
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.readers.lidar.decoding import read_survey_date, run_decoder
-from pipeline.readers.lidar.height_rasters import sample_raster
 from pipeline.readers.lidar.tiles import LidarTile
-from pipeline.readers.text.positions_crs import coordinate_units_m
-from pipeline.refinement.control.reference_surface import FEWEST_POINTS
 
 # The strips of one survey are flown within a season.
 _SEASON = timedelta(days=90)
@@ -35,10 +40,6 @@ _BUFFERS = 0.02
 _ENOUGH_COVER = 0.9
 # Rasters are compared at so many places, up to this distance around the map.
 _PROBES, _PROBE_MARGIN_M = 3000, 20.0
-# A DSM lies this far above its DTM at this share of the places,
-_OBJECT_M, _LEAST_OBJECTS = 1.0, 0.002
-# and as far below it at less than this share of those.
-_MOST_LOWER = 0.1
 SWAPPED_AXES = "x and y are swapped in it: write it again with east first"
 
 
@@ -67,15 +68,41 @@ def _swap(corner: Sequence[float]) -> tuple[float, ...]:
 
 
 def choose_height_model(work: Work, survey: LidarSurvey, places: Floats, kind: HeightModel | None) -> LidarSurvey:
-    """Where a DSM and a DTM cover the same places (n, 3) of a map, keeps the DSM, or that of the stated kind."""
-    rasters = [tile for tile in survey.tiles if tile.is_raster]
-    if len(rasters) < 2:
-        return survey
+    """Compares the files at the places (n, 3) of a map by their content, and keeps one model of each place."""
     lower = places.min(axis=0) - _PROBE_MARGIN_M
     upper = places.max(axis=0) + _PROBE_MARGIN_M
     probes = np.random.default_rng(0).uniform(lower, upper, (_PROBES, 3))
-    heights_m = {tile: _sample_heights(tile, survey.transform(tile.crs_wkt).crs_from_enu(probes)) for tile in rasters}
-    pairs = [(top, bare) for top, bare in permutations(rasters, 2) if _stands_on(heights_m[top], heights_m[bare])]
+    in_crs = {wkt: transform.crs_from_enu(probes) for wkt, transform in survey.transforms().items()}
+    survey = _leave_out_normalised(work, survey, in_crs)
+    rasters = [tile for tile in survey.tiles if tile.is_raster]
+    if len(rasters) < 2:
+        return survey
+    heights_m = {tile: sample_heights(tile, in_crs[tile.crs_wkt]) for tile in rasters}
+    return _choose_finest(work, _choose_kind(work, survey, heights_m, kind), heights_m)
+
+
+def _leave_out_normalised(work: Work, survey: LidarSurvey, in_crs: Mapping[str, Floats]) -> LidarSurvey:
+    samples = {tile: sample_places(tile, in_crs[tile.crs_wkt]) for tile in survey.tiles}
+    rasters = [samples[tile] for tile in survey.tiles if tile.is_raster]
+    normalised = [
+        tile
+        for tile, places in samples.items()
+        if is_above_ground(places) or (tile.is_raster and any(lies_far_below(places, other) for other in rasters))
+    ]
+    if len(normalised) == len(survey.tiles):
+        raise EmptyResultError(
+            "E-LIDAR-22", "the reference has only heights above the ground", where=str(normalised[0].path),
+            found="ground that is zero everywhere", expected="heights above sea level, or above the ellipsoid",
+            hint="give the model of the terrain or of the surface, or the point cloud, that it was made from",
+        )  # fmt: skip
+    return _set_aside(work, survey, normalised, "heights above the ground") if normalised else survey
+
+
+def _choose_kind(
+    work: Work, survey: LidarSurvey, heights_m: Mapping[LidarTile, Floats], kind: HeightModel | None
+) -> LidarSurvey:
+    """Of a DSM and a DTM, keeps the DSM, or that of the stated kind."""
+    pairs = [(top, bare) for top, bare in permutations(heights_m, 2) if stands_on(heights_m[top], heights_m[bare])]
     if not pairs:
         return survey
     tops, bares = ([*dict.fromkeys(some)] for some in zip(*pairs, strict=True))
@@ -87,21 +114,20 @@ def choose_height_model(work: Work, survey: LidarSurvey, places: Floats, kind: H
     return _set_aside(work, survey, [tile for tile in others if tile not in kept], reason)
 
 
-def _sample_heights(tile: LidarTile, in_crs: Floats) -> Floats:
-    """(n,) in metres, at places (n, 3); NaN where the raster has none."""
-    unit_m = coordinate_units_m(CRS(tile.crs_wkt))[1]
-    return unit_m * sample_raster(tile.path, in_crs[:, :2], unit_m)
-
-
-def _stands_on(top_m: Floats, bare_m: Floats) -> bool:
-    """Whether the first heights (n,) are the second ones with houses or trees on them."""
-    above_m = top_m - bare_m
-    above_m = above_m[np.isfinite(above_m)]
-    if len(above_m) < FEWEST_POINTS:
-        return False
-    higher = np.mean(above_m > _OBJECT_M)
-    lower = np.mean(above_m < -_OBJECT_M)
-    return bool(higher > _LEAST_OBJECTS and lower < _MOST_LOWER * higher and above_m.min() < _OBJECT_M)
+def _choose_finest(work: Work, survey: LidarSurvey, heights_m: Mapping[LidarTile, Floats]) -> LidarSurvey:
+    """Leaves out each raster whose ground finer or wider ones have. Rasters have no date, and two would be noise."""
+    covers = {tile: np.isfinite(heights_m[tile]) for tile in survey.tiles if tile in heights_m}
+    kept: list[LidarTile] = []
+    ground = np.zeros(_PROBES, np.bool_)
+    needless = []
+    for tile in sorted(covers, key=lambda tile: (measure_cell_m(tile), -covers[tile].sum(), tile.path)):
+        if np.sum(ground & covers[tile]) > _ENOUGH_COVER * covers[tile].sum():
+            needless.append(tile)
+        else:
+            kept.append(tile)
+            ground |= covers[tile]
+    reason = f"another raster of the same ground is used ({_name_tiles(kept)})"
+    return _set_aside(work, survey, needless, reason) if needless else survey
 
 
 def choose_survey(work: Work, survey: LidarSurvey, places: Floats, flown: date | None) -> LidarSurvey:

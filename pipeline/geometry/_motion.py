@@ -46,6 +46,18 @@ def choose_velocities(poses: Sequence[MeasuredPose], centre_m: Floats, time_s: F
     return velocity, sigma
 
 
+def measure_corner_sigmas(poses: Sequence[MeasuredPose], centre_m: Floats, time_s: Floats) -> Floats:
+    """(n,) m/s: at a corner of its path, a camera may fly either way. 0 elsewhere, or with a logged velocity."""
+    sigma = np.zeros(len(poses))
+    for frames in list_legs(time_s, centre_m, number_sorties(poses, centre_m, time_s)):
+        for place in _find_corners(centre_m[frames])[1:-1]:
+            near = frames[place - 1 : place + 2]
+            if poses[frames[place]].velocity_m_s is None and np.all((step_s := np.diff(time_s[near])) > 0.0):
+                before, after = np.diff(centre_m[near], axis=0) / step_s[:, None]
+                sigma[frames[place]] = np.linalg.norm(after - before) / 2.0
+    return sigma
+
+
 def _follow_path(logged: Floats, of_path: Floats) -> bool:
     """Whether most logged velocities (n, 3) point along those of the path, as far as these are known."""
     speed = np.linalg.norm(of_path, axis=1, keepdims=True)

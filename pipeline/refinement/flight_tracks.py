@@ -14,7 +14,8 @@ import pyarrow as pa
 
 from pipeline.engine.tables import write_table
 from pipeline.engine.work import Map
-from pipeline.flight import FramePair
+from pipeline.flight import Flight, FramePair
+from pipeline.geometry._motion import measure_corner_sigmas
 from pipeline.geometry.arrays import Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.tracks import connect_features, distinct_pixels, join_tracks, number_features
@@ -35,6 +36,8 @@ from schemas import FEATURES
 TRACK_SHARD = 4, 32
 # Shards grow only once a flight has so many. Each reads the matches of its neighbours too.
 _ENOUGH_SHARDS = 64
+# The RMS distance of a row from the middle one, as a share of the height.
+_USUAL_ROW = 12.0**-0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +65,7 @@ class FlightTracks:
     file: Path  # With the track of every feature
     rejected: Mapping[str, str]  # Reason by pair that has no inliers
     inliers: Mapping[tuple[str, str], int] = field(default_factory=dict)  # Their number, by ref and src
+    shutter_px: Mapping[str, float] = field(default_factory=dict)  # See `estimate_shutter_errors`
 
     @classmethod
     def build(cls, frames: Sequence[str], parts: Sequence[MatchShard], folder: Path, run: Map) -> FlightTracks:
@@ -124,8 +128,32 @@ class FlightTracks:
         names = pa.array([*self.number]).take(frames[rows, 0])
         write_table(folder / f"{name}.parquet", FEATURES.from_columns({"frame_id": names, **columns}))
         # The matcher has fitted each pair. What is still wrong loses its weight in the adjustment.
-        used = pairs if for_adjustment else []
+        used = [self._add_shutter_errors(one) for one in pairs if for_adjustment]
         return TrackShard.of(tracks_by_ref(used, self.number, frozenset(refs)), self.file.with_name(f"{name}.tracks"))
+
+    def _add_shutter_errors(self, matches: PairInliers) -> PairInliers:
+        variance_px2 = sum(self.shutter_px.get(name, 0.0) ** 2 for name in (matches.pair.ref, matches.pair.src))
+        if not variance_px2:
+            return matches
+        added = np.array([variance_px2, 0.0, variance_px2], matches.covariance_px2.dtype)
+        return replace(matches, covariance_px2=matches.covariance_px2 + added)
+
+
+def estimate_shutter_errors(log: Flight, distance_m: float) -> dict[str, float]:
+    """By frame, the sigma by which an unknown velocity moves a usual row of a rolling shutter, px.
+
+    The adjustment takes that for a turn of the camera. The difference between both would lengthen the focal length.
+    """
+    poses, times = list(log.priors.values()), log.time_s
+    centres_m = np.reshape([pose.centre for pose in poses], (-1, 3))
+    sigmas_m_s = measure_corner_sigmas(poses, centres_m, np.array([times[name] for name in log.priors]))
+    errors_px = {}
+    for name, sigma_m_s in zip(log.priors, sigmas_m_s, strict=True):
+        camera, lens = log.cameras[name], log.lens_sigmas.get(name)
+        readout_s = np.hypot(camera.readout_s, lens.readout_s if lens else 0.0)
+        if shift_m := sigma_m_s * readout_s * _USUAL_ROW:
+            errors_px[name] = float(camera.focal_px * shift_m / distance_m)
+    return errors_px
 
 
 def _store_inliers(job: tuple[MatchShard, Path]) -> tuple[int, list[tuple[FramePair, int]]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -51,9 +52,10 @@ class DepthComparison:
 
 def measure_depths(comparison: DepthComparison, registered: RegisteredMap) -> ScoreFacts:
     """The errors along the rays, as far as the reference shows them."""
-    delivered = _join_rays(comparison.delivered).select_smooth()
+    select = partial(RayErrors.select_measured, fit=registered.fit) if registered.fit else RayErrors.select_smooth
+    delivered = select(_join_rays(comparison.delivered))
     moved = _join_rays(comparison.registered)
-    smooth = moved.select_smooth()
+    smooth = select(moved)
     frames = comparison.registered.frames
     scored_share = sum(frame.n_scored for frame in frames) / max(sum(frame.n_matches for frame in frames), 1)
     smooth_share = len(smooth.error) / max(len(moved.error), 1)

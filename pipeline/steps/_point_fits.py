@@ -32,7 +32,6 @@ from pipeline.refinement.control.reference_surface import FEWEST_POINTS, Referen
 from pipeline.refinement.control.registration import (
     UP,
     Registration,
-    allow_for_cell_tops,
     find_own_covariances,
     register_map,
     register_near,
@@ -187,8 +186,6 @@ def _fit_all(comparison: _Comparison, sample: _Sample) -> RegisteredMap:
             fit, rows = of_part, covered
     if fit is None or not fit.fits:
         return RegisteredMap(leave_unregistered(NO_FIT), sample.points, covered_share=sample.to_share(is_covered.sum()))
-    if surface.traits.is_raster:
-        fit = allow_for_cell_tops(fit, surface)
     return _describe_fit(comparison, sample, fit, rows, covered)
 
 

@@ -46,6 +46,7 @@ class RefineInputs:
     # A survey in a site grid can only be placed by the map. So a function may make it, and ask for the free network.
     survey: Survey | Callable[[Callable[[], Flight]], Survey] = field(default_factory=Survey)
     further: Sequence[Observations] = ()  # of any other kind
+    distance_m: float | None = None  # of the usual scene from the photos
 
 
 @dataclass(frozen=True, slots=True)

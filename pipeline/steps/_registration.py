@@ -10,6 +10,7 @@ from pathlib import Path
 import numpy as np
 
 from pipeline.engine.facts import (
+    TOO_COARSE,
     Estimate,
     HeightModel,
     IngestFacts,
@@ -25,6 +26,7 @@ from pipeline.evaluation.lidar_store import LidarSurvey
 from pipeline.evaluation.map_errors import leave_unregistered
 from pipeline.evaluation.reference import DepthImages, FrameView, LidarReference
 from pipeline.evaluation.return_classes import has_only_ground, list_false_ground
+from pipeline.evaluation.tile_contents import measure_cell_m
 from pipeline.geodesy.crs import CrsTransform, MetricTransform, output_transform
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
@@ -35,6 +37,7 @@ from pipeline.refinement.control.reference_surface import FEWEST_POINTS, Referen
 from pipeline.refinement.control.registration import (
     UP,
 )
+from pipeline.refinement.control.survey_errors import is_coarse
 from pipeline.steps._point_fits import MOST_POINTS, MapPoints, RegisteredMap, fit_points
 
 # So many returns give the rough height of a map.
@@ -67,6 +70,11 @@ def register_points(
         index = FusedPointIndex.from_folder(folder, survey)
         points = MapPoints(index, PointDataset(folder), views, reference.max_range_m, held_out_block_m)
         found = fit_points(points, reference, rough, traits, sigma_m)
+    cell_m = min(measure_cell_m(tile) for tile in survey.tiles) if is_raster else 0.0
+    has_failed = found.points is not None and (found.fit is None or found.errors.is_by_crowns)
+    if has_failed and reference.area and is_coarse(cell_m, reference.area.distance_m):
+        errors = leave_unregistered(TOO_COARSE) | MapRegistration(spacing_m=cell_m)
+        return replace(found, errors=errors, fit=None, above_m=None, ground=OpenGround.nowhere(), covered_share=1.0)
     # Over terrain, the median point may lie on a roof.
     above_m = found.above_m or (None if found.ground else rough)
     return replace(found, above_m=above_m, false_ground=tuple(false_ground))

@@ -16,7 +16,7 @@ from pipeline.flight import Flight
 from pipeline.refinement._attitude_noise import find_noise_factor, measure_attitude_noise, scale_attitude_noise
 from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.flight.refined_flight import RefinedFlight
-from pipeline.refinement.flight_tracks import FlightTracks
+from pipeline.refinement.flight_tracks import FlightTracks, estimate_shutter_errors
 from pipeline.refinement.match_shards import PairRefiner, match_shards
 from pipeline.refinement.pair.refined_pair import NONE, RefinedPair
 from pipeline.refinement.refined_poses import cameras_table, covariances_table, poses_table
@@ -60,6 +60,8 @@ def refine_poses(inputs: RefineInputs, options: RefineOptions, outputs: RefineOu
     mode = MODES[options.mode](inputs, options, work)
     shards = match_shards(inputs.log, parquet_files(inputs.matches))
     joined = FlightTracks.build(list(inputs.log.logged_poses), shards, work.scratch, work.map_each)
+    if inputs.distance_m:
+        joined = replace(joined, shutter_px=estimate_shutter_errors(inputs.log, inputs.distance_m))
     outputs.features.mkdir(parents=True, exist_ok=True)
     tracks = joined.write(outputs.features, work.map_each, for_adjustment=mode.adjusts_flight)
 

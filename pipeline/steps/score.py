@@ -168,7 +168,7 @@ def _compare(inputs: ScoreInputs, options: ScoreOptions, job: ScoringJob, folder
     """Projects the reference into each photo, and compares the depths of all methods on the same pixels."""
     folder.mkdir(parents=True, exist_ok=True)
     comparison = DepthComparison.of(job, score_run(work, job, inputs.views, folder, _size_shards(inputs, options)))
-    if not (comparison.n_scored or job.ground):
+    if not (comparison.n_scored or job.ground or job.registered):
         n_visible = sum(frame.n_visible for frame in comparison.at_control.frames)
         raise _no_reference_error(options, job.reference, comparison.n_matches, n_visible)
     return comparison

@@ -88,6 +88,7 @@ class MapRegistration(Facts):
     open_share: float | None = None  # against terrain: the share of the map's points on open ground
     under_share: float | None = None  # and of those far under the ground, which are gross errors
     n_under: int | None = None
+    spacing_m: float | None = None  # of a reference that is too coarse
     problem: str | None = None  # why the map is not registered
 
     @property
@@ -167,6 +168,7 @@ class ScoreFacts(StageFacts):
 
 SCORE_WITH_DRAWS = 22  # this version of the stage gave plants and walls random errors of their predicted size
 NO_FIT = "too little of the ground and roofs fits the reference"
+TOO_COARSE = "the reference is too coarse for this site"
 NO_GROUND = "the photos show too little ground"
 OWN_SWEEPS = "the run's own sweeps"
 NAMED_TILES = "tiles named"

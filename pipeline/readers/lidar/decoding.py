@@ -123,6 +123,14 @@ def sample_covariances(tile: LidarTile, count: int) -> Floats | None:
         return read_covariances(next(_decode_piece(piece, count, laspy.DecompressionSelection.all())))
 
 
+def sample_returns(tile: LidarTile, count: int) -> Floats:
+    """(n, 3) the first returns of a tile."""
+    with convert_tile_errors(tile.path):
+        piece = _make_piece(tile, read_chunk_table(tile.path), 0, min(count, tile.point_count))
+        chunk = next(_decode_piece(piece, count))
+        return np.column_stack([chunk.x, chunk.y, chunk.z])
+
+
 def read_survey_date(tile: LidarTile) -> date | None:
     """The day of the first return, or else that on which the file was written; None for a raster."""
     if tile.is_raster:

@@ -99,10 +99,11 @@ def read_raster_cells(tile: LidarTile, lower: Floats, upper: Floats) -> Floats:
     return np.column_stack([x, y, z[down, across]])
 
 
-def sample_raster(path: Path, xy: Floats, unit_m: float | None = None) -> Floats:
+def sample_raster(path: Path, xy: Floats, unit_m: float | None = None, *, keeps_fill: bool = False) -> Floats:
     """(n,) the heights at places (n, 2) in the raster's CRS, interpolated; NaN where it has none.
 
     They are given in a unit of `unit_m` metres, by default that of the CRS. A raster that states no unit has this one.
+    With `keeps_fill`, only the gaps that the file declares are gaps.
     """
     places = np.vstack([xy.T, np.ones(len(xy))])
     with _open_raster(path) as raster:
@@ -111,12 +112,14 @@ def sample_raster(path: Path, xy: Floats, unit_m: float | None = None) -> Floats
         if not inside.any():
             return np.full(len(xy), np.nan)
         unit_m = unit_m or coordinate_units_m(_stated_crs_and_unit(raster, path)[0])[1]
-        z, crs_from_cell = _read_around(raster, path, xy, unit_m)
+        z, crs_from_cell = _read_around(raster, path, xy, unit_m, keeps_fill=keeps_fill)
     found = map_coordinates(z, np.linalg.solve(crs_from_cell, places)[1::-1], order=1, mode="nearest")
     return np.where(inside, found, np.nan)
 
 
-def _read_around(raster: Any, path: Path, xy: Floats, unit_m: float) -> tuple[Floats, Floats]:
+def _read_around(
+    raster: Any, path: Path, xy: Floats, unit_m: float, *, keeps_fill: bool = False
+) -> tuple[Floats, Floats]:
     """The heights around places (n, 2), NaN in gaps; and (3, 3) from their column, row and 1 to x, y and 1."""
     at = np.linalg.solve(_crs_from_cell(raster), np.vstack([xy.T, np.ones(len(xy))]))[:2]
     ends = np.clip([at.min(axis=1) - 1.0, at.max(axis=1) + 2.0], 0, (raster.width, raster.height))
@@ -131,14 +134,19 @@ def _read_around(raster: Any, path: Path, xy: Floats, unit_m: float) -> tuple[Fl
         stored = np.concatenate([part.astype(np.float64).filled(np.nan) for part in parts])
         z_m = (stored * raster.scales[0] + raster.offsets[0]) * (_stated_crs_and_unit(raster, path)[1] or unit_m)
     z_m[is_impossible_height(z_m)] = np.nan
-    # Many programs do not declare the value that fills their gaps.
-    z_m[_find_fill(z_m, (stored == 0.0) & np.isfinite(z_m), _ZERO_STEP_M)] = np.nan
+    if not keeps_fill:
+        _remove_fill(z_m, stored == 0.0)
+    return z_m / unit_m, _crs_from_cell(raster) @ [[step, 0, left + 0.5], [0, step, top + 0.5], [0, 0, 1]]
+
+
+def _remove_fill(z_m: Floats, is_zero: Bools) -> None:
+    """Many programs do not declare the value that fills their gaps."""
+    z_m[_find_fill(z_m, is_zero & np.isfinite(z_m), _ZERO_STEP_M)] = np.nan
     if np.isfinite(z_m).any():
         low, high = np.nanmin(z_m), np.nanmax(z_m)
         # On level ground, both are patches; the one that is less like a height goes first.
         for value in (low, high) if low < 0.0 else (high, low):
             z_m[_find_fill(z_m, z_m == value, _EXTREME_STEP_M)] = np.nan
-    return z_m / unit_m, _crs_from_cell(raster) @ [[step, 0, left + 0.5], [0, step, top + 0.5], [0, 0, 1]]
 
 
 def _find_fill(z_m: Floats, same: Bools, step_m: float) -> Bools:

@@ -7,9 +7,11 @@ from scipy.spatial import cKDTree
 
 from pipeline.engine.facts import HeightModel
 from pipeline.geometry.arrays import Floats
+from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.planes import fit_heights
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS, N_NEAR, ReferenceSurface
 from pipeline.refinement.control.surface_shift import SAMPLE_POINTS
+from pipeline.refinement.control.survey_errors import is_coarse
 
 # One point of each cell counts, since any crown is smooth from near. Its width, or as a share of the scene's distance.
 _CELL_M, _CELL_SHARE = 1.5, 0.03
@@ -25,6 +27,8 @@ _SHARED_OBJECTS = 0.25
 _SHARED_BY_GROUND = 0.5
 # The heights of neighbours on houses and trees correlate at least so much. Those of wrong matches do not.
 _LEAST_CORRELATION = 0.3
+# So many cells give a coarse model's height between them. This share of a map's points in a cell lie below its ground.
+_CORNERS, _GROUND_QUANTILE = 4, 0.1
 _OPEN_SHARE = 0.9  # of the patches of an open site are smooth
 
 
@@ -34,6 +38,8 @@ def decide_kind(surface: ReferenceSurface, points: Floats) -> HeightModel:
     if traits.kind:
         return traits.kind
     covered = points[surface.covers(points)]
+    if is_coarse(surface.spacing_m, surface.distance_m) and not traits.has_only_ground:
+        return HeightModel.TERRAIN if _ignores_objects(surface, covered) else HeightModel.SURFACE
     of_map, of_both = _measure_objects(surface, covered)
     least_shared = _SHARED_BY_GROUND if traits.has_only_ground else _SHARED_OBJECTS
     if of_both > max(_NOTABLE_SHARE, least_shared * of_map):
@@ -65,6 +71,21 @@ def _measure_objects(surface: ReferenceSurface, points: Floats) -> tuple[float, 
     of_reference_m = _measure_roughness(on_reference.reshape(patches.shape))
     is_in_reference = of_reference_m > np.maximum(_ROUGH_M, _SAME_ROUGHNESS * of_map_m)
     return float(np.mean(of_map_m > _ROUGH_M)), float(np.mean(is_in_reference))
+
+
+def _ignores_objects(surface: ReferenceSurface, points: Floats) -> bool:
+    """Whether the cells of a coarse reference stay on the ground where much of a map (n, 3) stands above it."""
+    if len(points) < FEWEST_POINTS:
+        return False
+    above_m = points[:, 2] - fit_heights(surface.find_neighbours(points, _CORNERS)[0]).height_at(points[:, :2])
+    cells = rows_by_group(np.unique(points[:, :2] // surface.spacing_m, axis=0, return_inverse=True)[1].ravel())
+    ground_m = np.array([np.quantile(above_m[rows], _GROUND_QUANTILE) for rows in cells.values()])
+    standing_m = np.array([above_m[rows].mean() for rows in cells.values()]) - ground_m
+    is_built_up = standing_m > max(np.median(standing_m), _ROUGH_M)
+    if not is_built_up.any():
+        return True
+    lift_m, risen_m = (np.median(one[is_built_up]) - np.median(one[~is_built_up]) for one in (-ground_m, standing_m))
+    return bool(lift_m < _SHARED_OBJECTS * risen_m)
 
 
 def _correlate_neighbours(points: Floats, distance_m: float) -> float:

@@ -27,6 +27,7 @@ from pipeline.refinement.control.surface_shift import (
     search_shift,
     search_turn,
 )
+from pipeline.refinement.control.survey_errors import INDEPENDENT, SurveyErrors
 
 LOOSE_STEPS = (0.6, 0.3, 0.15, 0.05)
 """The horizontal sigma of the points in each round of a fit, in steps of the search."""
@@ -47,7 +48,6 @@ _WIDE = 96  # returns of a wider plane, which has a better slope on even ground
 _SMOOTH = 1.5  # a wider fit that scatters 1.5 times as much as the returns do has an edge in it
 _DAMPING = 1e-9  # of the normal equations of a quadratic, as a share
 PLANE_ROUNDS = 10  # of the robust fit of the main plane of a site
-_INDEPENDENT = 4.0  # the mean of the `N_NEAR` neighbours is as accurate as that of four independent points
 _GAP = 2.5  # a plane lies in a gap if its returns reach 2.5 times as far as usual
 _STEEPEST = 1.2  # slope of ground and roofs
 _TILT = 0.1  # a plane with less tilt counts as level, or as upright
@@ -82,8 +82,7 @@ class SurfaceComparison:
     slope_sigma: Floats = field(default_factory=lambda: np.zeros(0))
     # (n,) whether the survey has ground or a roof there, whatever the map shows
     over_plane: Bools = field(default_factory=lambda: np.zeros(0, np.bool_))
-    # (n,) sigma of the survey's height there, by the scatter of its returns
-    survey_sigma_m: Floats = field(default_factory=lambda: np.zeros(0))
+    of_survey: SurveyErrors = field(default_factory=SurveyErrors.nowhere)
 
     @property
     def on_wall(self) -> Bools:
@@ -178,7 +177,9 @@ class ReferenceSurface:
         even = covered & self._is_smooth(planes)
         relief_m, slope, slope_sigma = self._find_relief(points, planes, fit_heights(near), even)
         upward = np.column_stack([-slope, np.ones(len(points))])
-        own_m2 = np.einsum("ni,nij,nj->n", upward, covariance, upward) + planes.scatter**2 / _INDEPENDENT
+        has_tops = self.traits.is_raster and not self.is_terrain
+        of_survey = SurveyErrors.of(points, planes, surface_m, self.spacing_m, has_cell_tops=has_tops)
+        own_m2 = np.einsum("ni,nij,nj->n", upward, covariance, upward) + of_survey.sigma_m**2
         sigma_m = np.sqrt(own_m2 + self.sigma_m**2)
         none = np.zeros(len(points), np.bool_)
         if even.sum() < FEWEST_POINTS:
@@ -192,15 +193,14 @@ class ReferenceSurface:
         # A model of the terrain has no trees, but the map has.
         of_one_m, of_middle_m = (
             OUTLIER_SIGMAS * np.hypot(factor * some, loose_m * np.hypot(*slope.T))
-            for some in (sigma_m, np.sqrt(self.sigma_m**2 + own_m2 / _INDEPENDENT))
+            for some in (sigma_m, np.sqrt(self.sigma_m**2 + own_m2 / INDEPENDENT))
         )
         over_plane = even
         even = over_plane & (np.median(np.abs(around_m - middle_m[:, None]), axis=1) < of_one_m)
         same = (np.abs(off_m) < of_one_m) & (np.abs(middle_m) < of_middle_m)
         noise_m = points[:, 2] - trend_m - relief_m
         found = SurfaceComparison(above_m, upward, trend_m, sigma_m, covered, even, even & same, factor, noise_m, none)
-        survey_sigma_m = planes.scatter / np.sqrt(_INDEPENDENT)
-        found = replace(found, slope_sigma=slope_sigma, over_plane=over_plane, survey_sigma_m=survey_sigma_m)
+        found = replace(found, slope_sigma=slope_sigma, over_plane=over_plane, of_survey=of_survey)
         levelled = points - np.outer(trend_m, (0.0, 0.0, 1.0))
         self._add_walls(found, levelled, covariance, loose_m)
         self._add_edges(found, levelled, covariance, near)

@@ -13,6 +13,7 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.geometry._datum import height_jacobian
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
+from pipeline.geometry.planes import fit_heights
 from pipeline.geometry.robust_fit import fit_most, geman_mcclure
 from pipeline.refinement.control._form_fit import GROWTH_M, FormFit, fit_forms
 from pipeline.refinement.control.limits import (
@@ -20,7 +21,6 @@ from pipeline.refinement.control.limits import (
     FREE_M,
     LEAST_OPEN,
     LEAST_UNCHANGED,
-    LOW_PLANTS_M,
     MISTAKE_SIGMAS,
     MOST_SCALE_ERROR,
     MOST_STRETCH,
@@ -37,6 +37,7 @@ from pipeline.refinement.control.reference_surface import (
 )
 from pipeline.refinement.control.surface_errors import N_SIMILARITY, similarity_terms
 from pipeline.refinement.control.surface_shift import SEARCH_M, measure_likeness, quadratic_terms
+from pipeline.refinement.control.survey_errors import SurveyErrors
 
 EAST, NORTH, UP, ABOUT_EAST, ABOUT_NORTH, TURN, SCALE = range(7)
 """The parameters of a similarity: a shift in m, a rotation vector in rad, and the error of the scale as a share."""
@@ -63,6 +64,10 @@ _LIKENESS, _FAR_LIKENESS = 0.3, 0.7
 _FORM_LIKENESS = 0.5
 # Sigma of the doming of a map before the fit, as a share of the distance of the scene.
 _DOMING_SHARE = 0.05
+# Photos and survey both round the relief off. One of them may do so by this multiple of `SurveyErrors.rounding_m`.
+_ROUNDINGS = 3.0
+# So many sectors of a map are left out in turn.
+_SECTORS = 8
 # The height of a point on a flatter ray tells little about the error of its depth.
 _FLATTEST_SINE = 0.2
 # These shares of the scatter of the heights are a bias of matches and planes, which no number of points averages out.
@@ -94,7 +99,7 @@ class Registration:
     noise_m: float = 0.0  # of the survey
     measured_rows: Ints = field(default_factory=lambda: np.zeros(0, np.int64))  # (m,) the points that it can judge
     within_m: Floats = field(default_factory=lambda: np.zeros(0))  # (m,) as `shape_m`, but with height and tilt
-    survey_sigma_m: Floats = field(default_factory=lambda: np.zeros(0))  # (m,) of its heights under them
+    of_survey: SurveyErrors = field(default_factory=SurveyErrors.nowhere)  # under them
     upward: Floats = field(default_factory=lambda: np.zeros((0, 3)))  # (m, 3) minus its slope there, and 1
     outlier_share: float = 0.0  # of the points over clear ground and roofs; `measured_rows` has the others
     is_steep: bool = False  # whether it lacks ground and roofs because most points lie on steep faces
@@ -137,16 +142,6 @@ def register_near(
     start = np.zeros((2, N_SIMILARITY))
     start[:, :UP] = shift_m[:UP]
     return _fit_from(start, surface, points, covariance, estimates_noise=True, predicted=PREDICTION_SLACK * predicted)
-
-
-def allow_for_cell_tops(fit: Registration, surface: ReferenceSurface) -> Registration:
-    """For a DSM. Many have the highest return of each cell, which lies above its middle; no file says so."""
-    if not len(fit.measured_rows):
-        return fit
-    rise_m = np.abs(fit.upward[:, :UP]).sum(axis=1) * surface.spacing_m / 2.0
-    # The survey's sigma is half of the scatter of its cells, and the highest of some returns lies two sigmas up.
-    top_m = rise_m + 4.0 * fit.survey_sigma_m + LOW_PLANTS_M
-    return replace(fit, height_bias_m=float(np.mean(top_m)), unseen_m=top_m)
 
 
 def fit_map(
@@ -274,12 +269,17 @@ def _fit_planes(
 
     # 5. Free what was held, and add the errors that no number of points averages out.
     similarity, of_similarity = _solve(design, residuals, before, expected, unknown)
+    used = moved[found.unchanged | found.under_edge]
+    of_similarity += _measure_dependence(used, design, residuals, before, expected, unknown)
     # Where the plants are, the map may be bent more than on its open ground.
     bend_m = (found.trend_m + left_m - found.above_m)[found.covered & ~found.on_wall]
     scatter_m = max(scatter_m, SIGMA_PER_MAD * float(np.median(np.abs(bend_m))))
     of_similarity[[EAST, NORTH], [EAST, NORTH]] += (_ASIDE_SHARE * scatter_m) ** 2
     bias_m = scatter_m * np.array([_LIFT_SHARE, _TILT_SHARE, _TILT_SHARE])
     of_similarity[_IN_HEIGHT, _IN_HEIGHT] += (bias_m / metres_per_unit[_IN_HEIGHT]) ** 2
+    on_ground = found.unchanged & is_level
+    height_bias_m, tilt_bias_rad = _measure_bias(around_m[on_ground], found.of_survey.take(on_ground))
+    of_similarity[[ABOUT_EAST, ABOUT_NORTH], [ABOUT_EAST, ABOUT_NORTH]] += tilt_bias_rad**2
     of_rivals = _spread_of_rivals(surface.find_rivals(moved[~found.on_wall]), found.upward[is_level])
     of_similarity[:3, :3] += of_rivals
     rows, outlier_share = _select_measured(surface, moved, found)
@@ -287,7 +287,7 @@ def _fit_planes(
     return Registration(
         middle_m=middle_m,
         around_m=around_m,
-        ground_m=float(np.mean(around_m[found.unchanged & is_level, 2])),
+        ground_m=float(np.mean(around_m[on_ground, 2])),
         similarity=similarity,
         covariance=of_similarity,
         shift_m=held[:3],
@@ -302,11 +302,36 @@ def _fit_planes(
         measured_rows=rows,
         outlier_share=outlier_share,
         within_m=above_m[rows],
-        survey_sigma_m=found.survey_sigma_m[rows],
+        of_survey=found.of_survey.take(rows),
+        unseen_m=found.of_survey.top_m[rows],
+        height_bias_m=height_bias_m,
         upward=found.upward[rows],
         is_held=predicted is not None,
         is_on_terrain=surface.is_terrain,
     )
+
+
+def _measure_dependence(
+    places: Floats, design: Floats, residuals: Floats, now: Floats, expected: Floats, sigma: Floats
+) -> Floats:
+    """(7, 7) what the covariance of `_solve` lacks if the fit rests on one part of the site (a block jackknife).
+
+    `places` (m, 3) belong to the first rows of the design.
+    """
+    east, north, _ = (places - places.mean(axis=0)).T
+    sectors = np.array_split(np.argsort(np.arctan2(north, east)), _SECTORS)
+    fits = [_solve(np.delete(design, rows, 0), np.delete(residuals, rows), now, expected, sigma) for rows in sectors]
+    of_values = (_SECTORS - 1) * np.var([values for values, _ in fits], axis=0)
+    of_weakest = np.max([np.diag(covariance) for _, covariance in fits], axis=0)
+    of_all = np.diag(_solve(design, residuals, now, expected, sigma)[1])
+    return np.diag(np.maximum(of_values, of_weakest) - of_all)
+
+
+def _measure_bias(places: Floats, errors: SurveyErrors) -> tuple[float, float]:
+    """The sigmas by which the survey's resolution lifts all of some places (m, 3), m, and tilts them, rad."""
+    bias_m = np.hypot(errors.top_m, errors.hidden_m)
+    slope = fit_heights(np.column_stack([places[:, :2], bias_m])[None]).slope
+    return float(bias_m.mean()), float(np.linalg.norm(slope))
 
 
 def _select_measured(surface: ReferenceSurface, points: Floats, found: SurfaceComparison) -> tuple[Ints, float]:
@@ -413,14 +438,16 @@ def _linearise(
     """The derivatives (m, 7 + k) of the distances that are used, and these distances (m,), in sigmas.
 
     The last k columns are errors of one sigma that are no similarity: eaves, a stretch of the relief, doming,
-    and whatever only the noise of the slopes seems to show.
+    three effects of the survey's resolution, and whatever only the noise of the slopes seems to show.
     """
     rows = np.flatnonzero(found.unchanged | found.under_edge)
     is_level = found.even & ~found.on_wall
     relief_m = _measure_relief(points, found)
     around_m = np.column_stack([points[:, :2], relief_m]) - middle_m
     terms = np.column_stack(quadratic_terms(*points[:, :2].T))
-    shapes_m = np.column_stack([MOST_STRETCH * relief_m, _DOMING_SHARE * surface.distance_m * terms[:, 3:]])
+    of_survey = found.of_survey
+    of_map_m = np.column_stack([MOST_STRETCH * relief_m, _DOMING_SHARE * surface.distance_m * terms[:, 3:]])
+    shapes_m = np.column_stack([of_map_m, _ROUNDINGS * of_survey.rounding_m, of_survey.top_m, of_survey.hidden_m])
     shapes_m = _remove_plane(shapes_m, terms[:, :3], is_level)
     design = np.column_stack(
         [similarity_terms(around_m, found.upward), EAVES_M * found.under_edge, found.upward[:, 2:] * shapes_m]

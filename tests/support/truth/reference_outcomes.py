@@ -18,7 +18,7 @@ from tests.support.scenes.score_scenes import make_context
 FAULTS = ("place", "height", "scale", "tilt", "dome", "noise")
 _PLANTED_SIGMAS = 5.0
 # These reasons are about the reference.
-_NO_BLAME = {"too little ground", "little of the map is scored"}
+_NO_BLAME = {"too little ground", "reference is too coarse", "little of the map is scored"}
 
 
 @dataclass(frozen=True)

@@ -48,10 +48,10 @@ class RayErrors(NamedTuple):
         is_smooth = self.roughness < max(OUTLIER_SIGMAS * measure_noise(self.roughness), _SMOOTH_SHARE)
         return RayErrors(*(column[is_smooth] for column in self))
 
-    def select_measured(self, fit: Registration) -> RayErrors:
-        """Those at which a registration has measured the map, with the errors that the survey has there."""
+    def select_measured(self, fit: Registration, shared_m: float) -> RayErrors:
+        """Those at which a registration has measured the map, with the survey's errors there, and one of all places."""
         sigma_m = np.full(len(fit.around_m), np.nan)
-        sigma_m[fit.measured_rows] = np.hypot(fit.of_survey.sigma_m, fit.unseen_m)
+        sigma_m[fit.measured_rows] = np.sqrt(fit.of_survey.sigma_m**2 + fit.unseen_m**2 + shared_m**2)
         nearest = cKDTree(fit.middle_m + fit.around_m).query(self.place)[1]
         weighed = self._replace(reference_sigma=np.hypot(self.reference_sigma, self.by_height * sigma_m[nearest]))
         return RayErrors(*(column[np.isfinite(sigma_m[nearest])] for column in weighed))

@@ -281,19 +281,22 @@ def store_returns(
         kept.clear()
     index = np.concatenate(entries)
     paths = tuple(piece.tile.path for _, piece in items)
-    np.save(folder / "index.npy", _remove_repeats(folder, index, paths) if local.from_above else index)
+    distinct = _remove_repeats(folder, index, paths) if local.from_above else index
+    np.save(folder / "index.npy", distinct)
     if not len(index) and seen.by_class.sum():
         raise _only_noise_error(local, seen)
     if seen.by_class[_OWN_CLASSES:].any() and not local.tiles[0].classes:
         _name_own_classes(work, seen)
-    rejected = frozenset(seen.tiles - {paths[piece] for piece in index["piece"]})
-    return ReturnStore(folder, tuple(path.stem for path in paths), paths, rejected, local.set_aside)
+    stored, used = ({paths[piece] for piece in some["piece"]} for some in (index, distinct))
+    set_aside = (*local.set_aside, *((path, "other files hold the same returns") for path in sorted(stored - used)))
+    return ReturnStore(folder, tuple(path.stem for path in paths), paths, frozenset(seen.tiles - stored), set_aside)
 
 
 def _remove_repeats(folder: Path, index: AnyArray, paths: Sequence[Path]) -> AnyArray:
     """The index without the returns that an earlier file holds too, as a buffer or a merged copy does."""
     index = index.copy()
-    file = np.unique([str(path) for path in paths], return_inverse=True)[1][index["piece"]]
+    number = {path: k for k, path in enumerate(dict.fromkeys(paths))}
+    file = np.array([number[path] for path in paths], np.int64)[index["piece"]]
     cell = np.unique(np.column_stack([index["column"], index["row"]]), axis=0, return_inverse=True)[1].ravel()
     for rows in rows_by_group(cell).values():
         files = np.unique(file[rows]).tolist()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 import numpy as np
@@ -52,10 +51,14 @@ class DepthComparison:
 
 def measure_depths(comparison: DepthComparison, registered: RegisteredMap) -> ScoreFacts:
     """The errors along the rays, as far as the reference shows them."""
-    select = partial(RayErrors.select_measured, fit=registered.fit) if registered.fit else RayErrors.select_smooth
-    delivered = select(_join_rays(comparison.delivered))
+    delivered = _join_rays(comparison.delivered)
     moved = _join_rays(comparison.registered)
-    smooth = select(moved)
+    if fit := registered.fit:
+        delivered = delivered.select_measured(fit, fit.height_bias_m)
+        smooth = moved.select_measured(fit, 0.0)
+    else:
+        delivered = delivered.select_smooth()
+        smooth = moved.select_smooth()
     frames = comparison.registered.frames
     scored_share = sum(frame.n_scored for frame in frames) / max(sum(frame.n_matches for frame in frames), 1)
     smooth_share = len(smooth.error) / max(len(moved.error), 1)

@@ -173,7 +173,8 @@ def fit_points(
 def _fit_all(comparison: _Comparison, sample: _Sample) -> RegisteredMap:
     surface = comparison.surface
     rows = np.flatnonzero(sample.is_unused)
-    fit = register_map(surface, sample.points[rows], sample.find_covariances(rows))
+    stated_m = require(sample.cloud.sigma_shape_m)[rows]
+    fit = register_map(surface, sample.points[rows], sample.find_covariances(rows), stated_m)
     is_placed = fit is not None and np.diag(fit.shift_covariance)[:UP].max() < surface.step_m**2
     shift_m = fit.shift_m if fit and is_placed else np.zeros(3)
     is_covered = surface.covers(sample.points - shift_m)

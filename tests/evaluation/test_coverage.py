@@ -64,10 +64,10 @@ def test_each_file_is_used_outside_the_map_or_unusable_with_a_reason(tmp_path):
     assert found.pop("west.las") == found.pop("download/east.laz") == ("used", None)
     assert found.pop("far.laz") == ("outside the map", None)
     words = {"west.laz": "copy of west.las", "noise.laz": "noise", "bare.laz": "E-LIDAR-03", "empty.laz": "no returns",
-             "cut.laz": "E-LIDAR-02", "more.zip": "unpack"}  # fmt: skip
+             "cut.laz": "E-LIDAR-02", "north.laz": "same returns"}  # fmt: skip
     assert {name: state for name, (state, _) in found.items()} == dict.fromkeys(words, "unusable")
     assert all(word in found[name][1] for name, word in words.items())
-    names = ("more.zip", "bare.laz", "cut.laz", "east.laz", "noise.laz")
+    names = ("bare.laz", "cut.laz", "east.laz", "noise.laz")
     assert all(name in text for name, text in zip(names, warnings, strict=True))
     assert "(tiles: 2 used, 1 outside the map, 6 unusable)" in line
     assert metrics["coverage"]["scored_share"] > 0.8

@@ -18,6 +18,7 @@ from pipeline.refinement.control.limits import MOST_STRETCH, OUTLIER_SIGMAS
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS, ReferenceSurface
 from pipeline.refinement.control.surface_errors import N_SIMILARITY, similarity_terms
 from pipeline.refinement.control.surface_shift import measure_likeness, quadratic_terms
+from pipeline.refinement.control.survey_errors import measure_rise_m
 
 _MOST_POINTS = 3000
 # The number of returns in a plane, round by round: wide ones reach far, and narrow ones are accurate.
@@ -52,8 +53,8 @@ def fit_forms(surface: ReferenceSurface, points: Floats, middle_m: Floats) -> Fo
     per_metre = np.array([1.0] * 3 + [1.0 / radius_m] * 4)
     moves = similarity_jacobian(around_m)
     doming_m = _list_doming(around_m) * surface.step_m
-    # After the similarity come doming, a stretch of the relief, and growth; these count in sigmas.
-    found = np.zeros(N_SIMILARITY + doming_m.shape[1] + 2)
+    # After the similarity come doming, the tops of cells, a stretch of the relief, and growth; these count in sigmas.
+    found = np.zeros(N_SIMILARITY + doming_m.shape[1] + 3)
     prior = np.diag(np.append((surface.block_m * per_metre) ** -2.0, np.ones(len(found) - N_SIMILARITY)))
     for count in _RETURNS:
         moved = points - moves @ found[:N_SIMILARITY]
@@ -65,7 +66,8 @@ def fit_forms(surface: ReferenceSurface, points: Floats, middle_m: Floats) -> Fo
         above_m = moved[:, 2] - surface_m
         is_rough = whole.scatter > OUTLIER_SIGMAS * surface.sigma_m
         relief_m = surface_m - np.mean(surface_m[is_covered])
-        others = np.column_stack([doming_m, MOST_STRETCH * relief_m, GROWTH_M * is_rough])
+        top_m = surface.has_cell_tops * measure_rise_m(whole.slope, surface.spacing_m)
+        others = np.column_stack([doming_m, top_m, MOST_STRETCH * relief_m, GROWTH_M * is_rough])
         off_m = above_m - others @ found[N_SIMILARITY:]
         least_m = max(SIGMA_PER_MAD * np.median(np.abs(off_m[is_covered])), surface.sigma_m)
         variance = whole.scatter**2 + least_m**2

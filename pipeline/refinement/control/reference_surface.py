@@ -117,7 +117,8 @@ class ReferenceSurface:
     ) -> None:  # fmt: skip
         self.distance_m = distance_m
         self.traits = traits
-        self._stated_m = sigma_m or least_sigma_m
+        # In a wood, the usual scatter is that of crowns. So a limit in metres decides what is ground.
+        self._roughest_m = max(_CROWN_M, _CROWN_SHARE * distance_m, OUTLIER_SIGMAS * (sigma_m or least_sigma_m))
         self.block_m = _BLOCK_SHARE * distance_m
         self.step_m = STEP_SHARE * distance_m
         # One return of each small cube, chosen at random.
@@ -138,6 +139,11 @@ class ReferenceSurface:
     def is_terrain(self) -> bool:
         """Whether it is known to lack all that stands on the ground."""
         return self.traits.kind is HeightModel.TERRAIN
+
+    @property
+    def has_cell_tops(self) -> bool:
+        """Whether each height may be that of the highest return in a cell. No file says so."""
+        return self.traits.is_raster and not self.is_terrain
 
     def with_kind(self, kind: HeightModel) -> ReferenceSurface:
         """The same returns, once their kind is decided."""
@@ -177,8 +183,7 @@ class ReferenceSurface:
         even = covered & self._is_smooth(planes)
         relief_m, slope, slope_sigma = self._find_relief(points, planes, fit_heights(near), even)
         upward = np.column_stack([-slope, np.ones(len(points))])
-        has_tops = self.traits.is_raster and not self.is_terrain
-        of_survey = SurveyErrors.of(points, planes, surface_m, self.spacing_m, has_cell_tops=has_tops)
+        of_survey = SurveyErrors.of(points, planes, surface_m, self.spacing_m, has_cell_tops=self.has_cell_tops)
         own_m2 = np.einsum("ni,nij,nj->n", upward, covariance, upward) + of_survey.sigma_m**2
         sigma_m = np.sqrt(own_m2 + self.sigma_m**2)
         none = np.zeros(len(points), np.bool_)
@@ -232,9 +237,7 @@ class ReferenceSurface:
         # Among sparse returns, most planes of a town span a hedge or a ridge. So the smoothest give the noise.
         smoothest_m = float(np.quantile(fit_heights(near[:, :N_NEAR]).scatter, _SMOOTHEST_SHARE))
         noise_m = max(smoothest_m / _SMOOTHEST_SIGMAS, _LEAST_NOISE * _SIGMA_SHARE * self.distance_m)
-        # A survey of nothing but crowns has no smooth planes at all.
-        roughest_m = max(_CROWN_M, _CROWN_SHARE * self.distance_m, OUTLIER_SIGMAS * self._stated_m)
-        return fit_heights(near).scatter < min(OUTLIER_SIGMAS * noise_m, roughest_m)
+        return fit_heights(near).scatter < min(OUTLIER_SIGMAS * noise_m, self._roughest_m)
 
     def is_steep(self, points: Floats) -> Bools:
         """(n,) whether the returns around points (n, 3) form a face that is too steep to compare heights on."""
@@ -244,7 +247,8 @@ class ReferenceSurface:
 
     def _is_smooth(self, planes: HeightPlanes) -> Bools:
         """(n,) whether planes through returns are ground or roofs."""
-        return np.asarray((planes.scatter < OUTLIER_SIGMAS * self._noise_m) & (np.hypot(*planes.slope.T) < _STEEPEST))
+        limit_m = min(OUTLIER_SIGMAS * self._noise_m, np.inf if self.is_terrain else self._roughest_m)
+        return np.asarray((planes.scatter < limit_m) & (np.hypot(*planes.slope.T) < _STEEPEST))
 
     def _add_walls(self, found: SurfaceComparison, points: Floats, covariance: Floats, loose_m: float) -> None:
         """Rewrites the rows of points on walls that the survey has too. Among flat roofs, only these fix x and y."""

@@ -21,6 +21,7 @@ from pipeline.refinement.control.limits import (
     FREE_M,
     LEAST_OPEN,
     LEAST_UNCHANGED,
+    LOW_PLANTS_M,
     MISTAKE_SIGMAS,
     MOST_SCALE_ERROR,
     MOST_STRETCH,
@@ -68,6 +69,7 @@ _DOMING_SHARE = 0.05
 _ROUNDINGS = 3.0
 # So many sectors of a map are left out in turn.
 _SECTORS = 8
+_EXPLAINED_SIGMAS = 2.0
 # The height of a point on a flatter ray tells little about the error of its depth.
 _FLATTEST_SINE = 0.2
 # These shares of the scatter of the heights are a bias of matches and planes, which no number of points averages out.
@@ -105,7 +107,7 @@ class Registration:
     is_steep: bool = False  # whether it lacks ground and roofs because most points lie on steep faces
     is_held: bool = False  # whether `shift_m` was held near the predicted datum
     is_on_terrain: bool = False  # whether the points are the open ground over a terrain model
-    # (m,) by how much the survey may lie beside what the photos show at `measured_rows`, as under grass
+    # (m,) by how much the survey may lie beside what the photos show at `measured_rows`, beyond `height_bias_m`
     unseen_m: Floats | float = 0.0
     height_bias_m: float = 0.0  # the sigma of what all of these places share
 
@@ -126,13 +128,21 @@ def find_own_covariances(sights: Floats, sigma_local_m: Floats) -> Floats:
     return np.asarray(along_m[:, :, None] * along_m[:, None], np.float64)
 
 
-def register_map(surface: ReferenceSurface, points: Floats, covariance: Floats) -> Registration | None:
+def register_map(
+    surface: ReferenceSurface, points: Floats, covariance: Floats, stated_m: Floats | None = None
+) -> Registration | None:
     """Registers points (n, 3); None if they do not fit the surface.
 
     The covariances (n, 3, 3) of their own errors are only relative weights, so no result depends on their size.
+    A map from logged poses may be too rough to show its place. It fits if the sigmas of its shape (n,) explain that.
     """
     found = fit_map(surface, points, covariance, estimates_noise=True)
-    return found if found and found.fits else None
+    if found is None or found.fits:
+        return found
+    if stated_m is None:
+        return None
+    n_explained = np.sum(np.abs(found.shape_m) < _EXPLAINED_SIGMAS * stated_m[found.measured_rows])
+    return replace(found, fits=True) if n_explained > LEAST_UNCHANGED * len(points) else None
 
 
 def register_near(
@@ -283,7 +293,10 @@ def _fit_planes(
     of_rivals = _spread_of_rivals(surface.find_rivals(moved[~found.on_wall]), found.upward[is_level])
     of_similarity[:3, :3] += of_rivals
     rows, outlier_share = _select_measured(surface, moved, found)
+    # The fit also uses smooth crowns and low plants, which a laser enters. Clear ground shows what that does.
+    height_bias_m = float(np.hypot(height_bias_m, np.median(left_m[rows]) if len(rows) else 0.0))
     above_m = left_m + height_jacobian(around_m) @ held
+    top_m = found.of_survey.top_m
     return Registration(
         middle_m=middle_m,
         around_m=around_m,
@@ -303,7 +316,7 @@ def _fit_planes(
         outlier_share=outlier_share,
         within_m=above_m[rows],
         of_survey=found.of_survey.take(rows),
-        unseen_m=found.of_survey.top_m[rows],
+        unseen_m=np.hypot(top_m[rows] - top_m[on_ground].mean(), LOW_PLANTS_M * surface.has_cell_tops),
         height_bias_m=height_bias_m,
         upward=found.upward[rows],
         is_held=predicted is not None,

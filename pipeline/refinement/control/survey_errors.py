@@ -43,12 +43,9 @@ class SurveyErrors:
     def of(
         cls, points: Floats, planes: HeightPlanes, curved_m: Floats, spacing_m: float, *, has_cell_tops: bool
     ) -> SurveyErrors:
-        """For the points (n, 3) of a map, from the planes through the nearest returns, and a quadratic's height (n,).
-
-        Many rasters of a surface have the highest return of each cell, and no file says so.
-        """
+        """For the points (n, 3) of a map, from planes through the nearest returns, and a quadratic's height (n,)."""
         hidden_m = _measure_hidden_relief(points, spacing_m)
-        rise_m = np.abs(planes.slope).sum(axis=1) * spacing_m / 2.0
+        rise_m = measure_rise_m(planes.slope, spacing_m)
         top_m = rise_m + _HIGHEST_SIGMAS * np.hypot(planes.scatter, hidden_m) + LOW_PLANTS_M
         rounding_m = curved_m - planes.height_at(points[:, :2])
         return cls(planes.scatter / np.sqrt(INDEPENDENT), rounding_m, hidden_m, top_m * has_cell_tops)
@@ -66,6 +63,11 @@ class SurveyErrors:
     def take(self, rows: AnyArray) -> SurveyErrors:
         """At some of the places."""
         return SurveyErrors(*(getattr(self, one.name)[rows] for one in fields(self)))
+
+
+def measure_rise_m(slope: Floats, spacing_m: float) -> Floats:
+    """(n,) by how much the highest corner of a cell with a slope (n, 2) lies above its middle."""
+    return np.abs(slope).sum(axis=1) * spacing_m / 2.0
 
 
 def _measure_hidden_relief(points: Floats, spacing_m: float) -> Floats:

@@ -27,7 +27,7 @@ unexport PYTHONDONTWRITEBYTECODE
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-speed bench-jobs bench-tiles bench-terrain bench-poses bench-lasers bench-logs bench-cards bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
+.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-speed bench-jobs bench-tiles bench-terrain bench-references bench-poses bench-lasers bench-logs bench-cards bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -53,6 +53,7 @@ help:
 	@echo "make bench-jobs              run the everyday jobs as their users type them: share scored, errors, verdict, time"
 	@echo "make bench-tiles             score rendered flights over real LiDAR tiles: each figure beside its truth"
 	@echo "make bench-terrain           the same flights against terrain models, also with planted errors"
+	@echo "make bench-references        score 500 drawn maps against drawn references: is a right one blamed?"
 	@echo "make bench-poses             refine a simulated flight of thousands of photos: time, memory and errors"
 	@echo "make bench-lasers            score sparse points, their sigmas and qualities against four lasers, beside COLMAP"
 	@echo "make bench-logs              compare all log formats"
@@ -215,6 +216,10 @@ bench-terrain: $(QUICK)
 	$(call claim,runs/tiles)
 	$(MAKE) data FLIGHTS=sites
 	$(BIN)/python -m benchmarks.flights.terrain_table "$${OUT:-runs/tiles}" --jobs $(JOBS) $(OPTIONS)
+
+# Takes about half an hour on one core. OPTIONS='--first 1000 --count 100' runs the seeds that set no rule.
+bench-references: $(READY)
+	$(BIN)/python -m benchmarks.simulated.drawn_references --jobs $(JOBS) $(OPTIONS)
 
 # Takes about ten CPU minutes, and half an hour the first time. OPTIONS='--only dji room' runs some.
 bench-jobs: $(READY)

@@ -67,7 +67,7 @@ _WRONG_SURVEY_ERROR = 0.01  # of the distance; a map with smaller errors still s
 _LEAST_WITHIN_TWO_SIGMAS = 0.9045  # of the errors against a reference: 95 %, less what one flight's sample explains
 # Of the errors of one part: with fewer, they are over twice their sigmas. One flight has only one tilt and one dome, so
 # it need not reach 95 %.
-_LEAST_OF_PART = 0.683
+_LEAST_OF_PART = 0.683  # less two sigmas of such a share among n places, which are about 1 / sqrt(n)
 _MOST_CHANGED = 0.3  # of the ground and roofs may differ from a reference that holds the map
 LEAST_SCORED = 0.5  # of the points; a smaller part does not stand for the map
 _HELD_OUT = 0.25  # of a map that is tied to a reference; only this part can be scored
@@ -393,7 +393,7 @@ def _find_failed_part(facts: RunFacts) -> str | None:
         ("relative depths are", score.relative_depth, format_share),
     )
     for subject, check, write in parts:
-        if check and check.within_2_sigma < _LEAST_OF_PART:
+        if check and check.within_2_sigma < _LEAST_OF_PART - 1.0 / math.sqrt(check.n):
             return (
                 f"{subject} off by over two sigmas at {100.0 * (1.0 - check.within_2_sigma):.0f} % of the measured "
                 f"places (sigma: {write(check.predicted)})"
@@ -416,7 +416,7 @@ def _find_failed_scale(facts: RunFacts) -> str | None:
     if percent is None or predicted is None:
         return None
     measured = abs(percent.value) / 100.0
-    if measured <= max(WRONG_SIGMAS * math.hypot(predicted, percent.sigma / 100.0), MARK_ERROR):
+    if measured <= max(DOUBTFUL_SIGMAS * math.hypot(predicted, percent.sigma / 100.0), MARK_ERROR):
         return None
     return f"the scale is {format_share(measured)} off (predicted: {format_share(predicted)})"
 
@@ -477,7 +477,7 @@ def _coarse_reference(facts: RunFacts) -> str | None:
     found = facts.score.registration
     if found is None or found.problem != TOO_COARSE:
         return None
-    return f"its cells of {found.spacing_m:.2g} m do not show this site, so the map is not checked"
+    return f"its heights are {found.spacing_m:.2g} m apart and do not show this site, so the map is not checked"
 
 
 def _describe_offsets(facts: RunFacts) -> dict[str, str]:

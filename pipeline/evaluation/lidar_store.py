@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -12,13 +13,14 @@ import numpy as np
 from pyproj import CRS
 from scipy.spatial import cKDTree
 
-from pipeline.engine.errors import EmptyResultError, ResourceError
+from pipeline.engine.errors import EmptyResultError, InputError, ResourceError
 from pipeline.engine.progress import say
 from pipeline.engine.work import Work
+from pipeline.evaluation.tile_contents import measure_step_m
 from pipeline.geodesy.crs import CrsTransform, FrameTransform, PolynomialTransform, crs_height_datum
 from pipeline.geodesy.enu import SEMI_MAJOR_M, EnuFrame, IdentityTransform
 from pipeline.geodesy.vertical_datums import LOCAL, GeoidSetting
-from pipeline.geometry.arrays import AnyArray, Bools, Floats
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.readers.lidar._kept_returns import KeptReturns
 from pipeline.readers.lidar.decoding import (
@@ -143,6 +145,7 @@ _INDEX = np.dtype([("column", "<i4"), ("row", "<i4"), ("piece", "<i4"), ("start"
 _AT_POINT_SPACINGS = 2.0
 # Two files may round the same return differently.
 _SAME_RETURN_M = 0.02
+_COMPARED_CELLS = 16
 _BLOCK = 65_536
 _MARGIN = 0.1
 # Spacing of the returns that is dense enough, in pixels of the nearest camera.
@@ -282,6 +285,7 @@ def store_returns(
     index = np.concatenate(entries)
     paths = tuple(piece.tile.path for _, piece in items)
     distinct = _remove_repeats(folder, index, paths) if local.from_above else index
+    _check_one_survey(local, folder, distinct, paths)
     np.save(folder / "index.npy", distinct)
     if not len(index) and seen.by_class.sum():
         raise _only_noise_error(local, seen)
@@ -295,22 +299,50 @@ def store_returns(
 def _remove_repeats(folder: Path, index: AnyArray, paths: Sequence[Path]) -> AnyArray:
     """The index without the returns that an earlier file holds too, as a buffer or a merged copy does."""
     index = index.copy()
+    for earlier, later in _list_shared_cells(index, paths):
+        tree = cKDTree(_read_cell(folder, index[earlier])[:, :3], balanced_tree=False, compact_nodes=False)
+        for row in later:
+            stored = _read_stored(folder, index[row])
+            is_new = np.isinf(tree.query(stored[:3].T, distance_upper_bound=_SAME_RETURN_M)[0])
+            index["count"][row] = is_new.sum()
+            with _file(folder, int(index["piece"][row])).open("r+b") as out:
+                out.seek(int(index["start"][row]) * _FIELDS * _RECORD.itemsize)
+                out.write(np.ascontiguousarray(stored[:, is_new]).data)
+    return index[index["count"] > 0]
+
+
+def _check_one_survey(survey: LidarSurvey, folder: Path, index: AnyArray, paths: Sequence[Path]) -> None:
+    """Stops if a file repeats the ground of others at another height. Nothing tells which of them is right."""
+    if not survey.from_above or any(tile.is_raster for tile in survey.tiles):
+        return
+    shared = defaultdict(list)
+    for earlier, later in _list_shared_cells(index, paths):
+        shared[paths[index["piece"][later[0]]]].append((index[earlier], index[later]))
+    for path, cells in shared.items():
+        some = cells[:: 1 + len(cells) // _COMPARED_CELLS]
+        step_m = measure_step_m([(_read_cell(folder, old), _read_cell(folder, new)) for old, new in some])
+        if step_m is not None:
+            other = paths[cells[0][0]["piece"][0]]
+            raise InputError(
+                "E-LIDAR-23", "two surveys of the same ground have different heights", where=str(path),
+                found=f"ground that lies {abs(step_m):.2f} m {'above' if step_m > 0 else 'below'} that of {other.name}",
+                expected="files of one survey, with one height datum", hint="name only the files of one survey",
+            )  # fmt: skip
+
+
+def _list_shared_cells(index: AnyArray, paths: Sequence[Path]) -> Iterator[tuple[Ints, Ints]]:
+    """For each cell of each file that earlier files have too: their rows of the index, and its own."""
     number = {path: k for k, path in enumerate(dict.fromkeys(paths))}
     file = np.array([number[path] for path in paths], np.int64)[index["piece"]]
     cell = np.unique(np.column_stack([index["column"], index["row"]]), axis=0, return_inverse=True)[1].ravel()
     for rows in rows_by_group(cell).values():
-        files = np.unique(file[rows]).tolist()
-        for later in files[1:]:
-            earlier = np.hstack([_read_stored(folder, entry)[:3] for entry in index[rows[file[rows] < later]]])
-            tree = cKDTree(earlier.T, balanced_tree=False, compact_nodes=False)
-            for row in rows[file[rows] == later]:
-                stored = _read_stored(folder, index[row])
-                is_new = np.isinf(tree.query(stored[:3].T, distance_upper_bound=_SAME_RETURN_M)[0])
-                index["count"][row] = is_new.sum()
-                with _file(folder, int(index["piece"][row])).open("r+b") as out:
-                    out.seek(int(index["start"][row]) * _FIELDS * _RECORD.itemsize)
-                    out.write(np.ascontiguousarray(stored[:, is_new]).data)
-    return index[index["count"] > 0]
+        for later in np.unique(file[rows])[1:]:
+            yield rows[file[rows] < later], rows[file[rows] == later]
+
+
+def _read_cell(folder: Path, entries: AnyArray) -> AnyArray:
+    """(n, 4) the returns of some rows of the index that share a cell."""
+    return np.hstack([_read_stored(folder, entry) for entry in entries]).T
 
 
 def _read_stored(folder: Path, entry: AnyArray) -> AnyArray:

@@ -165,7 +165,7 @@ def choose_survey(work: Work, survey: LidarSurvey, places: Floats, flown: date |
     if (layers := count_layers(survey.tiles)).sum() > (1.0 + _SAME_GROUND) * np.count_nonzero(layers):
         work.warn(
             f"tiles cover the same ground ({_name_tiles(list_within(survey.tiles, layers > 1))}), and no date tells "
-            "them apart, so all are used. If they are of several surveys, name only the files of one"
+            "them apart, so each of their returns counts once. If the ground has changed, name only the files of one"
         )
     return survey
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
 
 import numpy as np
 from pyproj import CRS
+from scipy.spatial import cKDTree
 
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.groups import argmin_by_group
@@ -26,6 +28,10 @@ _BLOCKS_ACROSS = 4
 _OTHER_GROUND_M, _LARGEST_GEOID_M = 5.0, 110.0
 _METRES_PER_DEGREE = 1e5
 _SAMPLED_RETURNS = 50_000
+# The strips of one survey agree to within a decimetre. Returns so near each other show that.
+_LARGEST_STEP_M, _SAME_PLACE_M = 0.1, 0.5
+# Of the returns of a file. Beside a seam, fewer lie on the ground of its neighbours.
+_LEAST_SHARED = 0.3
 
 
 def sample_heights(tile: LidarTile, in_crs: Floats, *, keeps_fill: bool = False) -> Floats:
@@ -84,3 +90,22 @@ def lies_far_below(own: Floats, other: Floats) -> bool:
     # A wide cell in a wood has no ground.
     is_lower_than_any_datum = heights_m.min() > -_OBJECT_M and np.min(of_other_m - heights_m) > _LARGEST_GEOID_M
     return bool(begins_at_zero or is_lower_than_any_datum)
+
+
+def measure_step_m(areas: Iterable[tuple[Floats, Floats]]) -> float | None:
+    """How far the second returns (n, 4) of some areas lie above the first ones; None unless that is a clear step.
+
+    Some portals give each class its own file, so only returns of one class are compared.
+    """
+    differences_m = []
+    for first, second in areas:
+        away_m, nearest = cKDTree(first[:, :2]).query(second[:, :2])
+        is_pair = (away_m < _SAME_PLACE_M) & (second[:, 3] == first[nearest, 3])
+        differences_m.append(np.where(is_pair, second[:, 2] - first[nearest, 2], np.nan))
+    of_all_m = np.concatenate(differences_m)
+    above_m = of_all_m[np.isfinite(of_all_m)]
+    if len(above_m) < max(FEWEST_POINTS, _LEAST_SHARED * len(of_all_m)):
+        return None
+    step_m = float(np.median(above_m))
+    is_alike = np.mean(np.abs(above_m - step_m) < _LARGEST_STEP_M) > _LEAST_SHARED
+    return step_m if abs(step_m) > _LARGEST_STEP_M and is_alike else None

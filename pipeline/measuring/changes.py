@@ -28,14 +28,13 @@ from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.verdict import Judgement
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
+from pipeline.measuring.flight_shift import find_lone_object, register_flights, thin_cells
 from pipeline.points.geoparquet import PointDataset, PointsWriter, coordinates, geometry_columns
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import Grid, round_up
 from pipeline.rasters.gridding import PointCells, fill_gaps
 from pipeline.rasters.surface import cell_size, check_good_points, covered_tiles, write_grid
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS
-from pipeline.refinement.control.reference_surface import STEP_SHARE, ReferenceSurface
-from pipeline.refinement.control.registration import Registration, fit_map
 from pipeline.refinement.control.surface_shift import fit_bend
 from schemas import CHANGES
 
@@ -45,10 +44,9 @@ SIGNIFICANT, _FEWEST_SIGNIFICANT = 3.0, 2
 _FEWEST_CELLS = 50
 # Changed areas may cross any tile, so they are found on one grid. Beyond this size, its cells grow.
 _MOST_CELLS = 4_000_000
-_MOST_FITTED = 200_000
-# So many points of the first map and of the second are registered.
-_MOST_OF_SURFACE, _MOST_REGISTERED = 1_000_000, 4_000
 _FEWEST_SQUARES = 8
+# Of the differences that two shifts leave.
+_CLEARLY_WORSE = 1.1
 # Where both surfaces are rough, as in trees, it is chance which heights the points have.
 _ROUGH_SIGMAS = 1.5
 # A cell without points is filled if five of its eight neighbours have some.
@@ -85,6 +83,7 @@ class SurfaceChanges:
     misfit: float = 1.0  # scatter of most of the ground, in the sigmas of both maps; `sigma_m` includes it
     has_same_forms: bool = True  # whether the registration determined the offset to within a cell
     knows_shapes: bool = True  # whether both maps have `sigma_shape_m`
+    moved_m3: float = 0.0  # added and removed besides, if the one object that shows the shift was itself moved
     range_m: Floats | float = 0.0  # (rows, columns) of the heights in 3 x 3 cells; the smaller one of both maps
 
     @property
@@ -146,6 +145,11 @@ class SurfaceChanges:
         doubtful_m3 = float(np.abs(self.change_m[cells][self.unconfirmed[cells]]).sum()) * self.cell_m2
         return volume_m3, math.hypot(sigma_m3, doubtful_m3)
 
+    def total(self, sign: float) -> tuple[float, float]:
+        """The volume that was added (1) or removed (-1), and its sigma, m3."""
+        volume_m3, sigma_m3 = self.volume((self.labels > 0) & (sign * self.change_m > 0.0))
+        return abs(volume_m3), math.hypot(sigma_m3, self.moved_m3)
+
     def _measure(self, cells: Bools | tuple[Ints, Ints]) -> tuple[float, float]:
         area_m2 = self.cell_m2
         # Neighbouring cells share points and errors: their sigmas add up along one axis of the changed area.
@@ -177,11 +181,11 @@ class SurfaceChanges:
         return edges, sigmas_m
 
 
-def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChanges:
+def compare_surfaces(before: PointDataset, after: PointDataset, shift_sigma_m: float = math.inf) -> SurfaceChanges:
     """Compares two maps in the same CRS.
 
     Most of the ground must be unchanged: it shows the shift, tilt and bend between the maps, which are not changes, and
-    how accurate the comparison is.
+    how accurate the comparison is. `shift_sigma_m` is what both maps state for that shift, along each axis.
     """
     check_good_points(before)
     check_good_points(after)
@@ -192,8 +196,12 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
     # In smaller cells, one wrong match would look like several significant changes.
     least = max(0.7 * max(before.correlation_m, after.correlation_m) / x_m, np.sqrt(np.prod(high - low) / _MOST_CELLS))
     grid = Grid.covering((*low, *high), round_up(least) if least > cell else cell)
-    offset, offset_sigma = _register(before, after, grid)
+    offset, offset_sigma = register_flights(before, after, grid)
     first_m, difference, sigma = _difference(before, after, grid, offset)
+    lone = find_lone_object(first_m, difference, offset / grid.cell)
+    if lone and (of_rest := _choose_shift(before, after, grid, offset, lone.cells, shift_sigma_m / x_m)) is not None:
+        offset, lone = of_rest, replace(lone, rise_m=0.0)
+        first_m, difference, sigma = _difference(before, after, grid, offset)
     known = np.isfinite(difference)
     if known.sum() < _FEWEST_CELLS:
         middles = (np.add(one.box[:2], one.box[2:]) / 2.0 for one in (before, after))
@@ -203,7 +211,8 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
             f"{math.dist(*middles) * x_m:.0f} m apart",
             expected=f"at least {_FEWEST_CELLS} common cells", hint="choose two flights over the same place",
         )  # fmt: skip
-    between, moved = _fit_between(first_m, difference, sigma, grid)
+    slopes_m = np.where(lone.cells, np.nan, first_m) if lone else first_m
+    between, moved = _fit_between(slopes_m, difference, sigma, grid)
     if np.abs(moved).max() > grid.cell:
         # The slopes contradict the registration, or lead nowhere: they are not those of the same ground.
         between, moved = _fit_between(0.0 * first_m, difference, sigma, grid)[0], np.zeros(2)
@@ -218,8 +227,24 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
     return SurfaceChanges(
         grid.west, grid.north, grid.cell, first_m + between, change, sigma, shift, x_m * y_m, (*offset,),
         between, misfit, bool(np.all(offset_sigma < grid.cell)), bool(before.datum and after.datum),
-        range_m.min(axis=0),
+        lone.rise_m * grid.cell**2 * x_m * y_m if lone else 0.0, range_m.min(axis=0),
     )  # fmt: skip
+
+
+def _choose_shift(
+    before: PointDataset, after: PointDataset, grid: Grid, offset: Floats, lone: Bools, stated_sigma: float
+) -> Floats | None:
+    """The shift (2,) that the site shows beside a lone object, or else the maps' sigma; None if neither tells."""
+    shifts = np.array([offset, np.zeros(2), register_flights(before, after, grid, lone)[0]])
+    left_m = np.array([_difference(before, after, grid, shift)[1][~lone] for shift in shifts])
+    left_m = left_m[:, np.isfinite(left_m).all(axis=0)]
+    misfits_m = np.abs(left_m - np.median(left_m, axis=1, keepdims=True)).sum(axis=1)
+    fits = misfits_m < _CLEARLY_WORSE * misfits_m.min()
+    if not fits[0]:
+        return np.asarray(shifts[misfits_m.argmin()])
+    if not fits[1]:
+        return offset
+    return np.zeros(2) if np.linalg.norm(offset) > SIGNIFICANT * stated_sigma else None
 
 
 def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: Floats) -> Floats:
@@ -233,45 +258,13 @@ def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: F
     return layers
 
 
-def _register(before: PointDataset, after: PointDataset, grid: Grid) -> tuple[Floats, Floats]:
-    """The shift (2,) of the second map and its sigma (2,), in the unit of the CRS; no shift if nothing fits."""
-    origin, metres = np.array([grid.west, grid.north, 0.0]), before.ground_scale()
-    first, _ = _sample_points(before, _MOST_OF_SURFACE)
-    if len(first) < _FEWEST_CELLS:
-        return np.zeros(2), np.full(2, np.inf)
-    # A step of the search is a cell.
-    surface = ReferenceSurface((first - origin) * metres, None, grid.cell * metres[0] / STEP_SHARE)
-
-    def fit(points: PointDataset, *, is_placed: bool) -> Registration | None:
-        xyz, sigma_m = _sample_points(points, _MOST_REGISTERED)
-        xyz = (xyz - origin) * metres
-        found = fit_map(surface, xyz, sigma_m[:, None, None] ** 2 * np.eye(3), is_placed=is_placed)
-        return found and replace(found, shift_m=found.shift_m - surface.search_finely(xyz - found.shift_m))
-
-    # Sparse points show edges from one side only. The first map, fitted to itself, measures that bias.
-    found, bias = fit(after, is_placed=False), fit(before, is_placed=True)
-    if found is None or bias is None:
-        return np.zeros(2), np.full(2, np.inf)
-    return ((found.shift_m - bias.shift_m) / metres)[:2], (np.sqrt(np.diag(found.shift_covariance)) / metres)[:2]
-
-
-def _sample_points(points: PointDataset, most: int) -> tuple[Floats, Floats]:
-    """Good points (n, 3) from all over a map, and their own sigmas (n,), m."""
-    parts = []
-    for table in points.within(None, ("sigma_local_m",)):
-        rows = np.flatnonzero(table.column("quality").to_numpy() < WORST_QUALITY)[:: 1 + points.rows // most]
-        parts.append(np.column_stack([coordinates(table), table.column("sigma_local_m").to_numpy()])[rows])
-    sample = np.concatenate(parts)
-    return sample[:, :3], sample[:, 3]
-
-
 def _moved(grid: Grid, offset: Floats) -> Grid:
     return replace(grid, west=grid.west + offset[0], north=grid.north + offset[1])
 
 
 def _fit_between(first_m: Floats, difference: Floats, sigma: Floats, grid: Grid) -> tuple[Floats, Floats]:
     """The part of a difference that is no change, and the shift (2,) of the second map in it."""
-    used, (x, y) = _thin(np.isfinite(difference)), grid.centres()
+    used, (x, y) = thin_cells(np.isfinite(difference)), grid.centres()
     # A shift, turn or scale of the map moves slopes sideways (Nuth and Kaeaeb, 2011).
     down, across = np.nan_to_num(np.array(np.gradient(first_m, grid.cell)))
     # A wall is no slope of the cells beside it.
@@ -305,11 +298,6 @@ def _read_doubts(points: PointDataset, grid: Grid) -> Floats:
     span = maximum_filter(high.reshape(grid.shape), 3) - minimum_filter(low.reshape(grid.shape), 3)
     excess_m2 = (variance_m2 - np.nanmedian(variance_m2)).reshape(grid.shape)
     return np.fmax([excess_m2, span * metres_per_unit(points.crs)[2]], 0.0)
-
-
-def _thin(used: Bools) -> Bools:
-    used[used] = np.arange(used.sum()) % (1 + used.sum() // _MOST_FITTED) == 0
-    return used
 
 
 def _roughness(height_m: Floats) -> Floats:

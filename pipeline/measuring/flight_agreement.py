@@ -100,6 +100,11 @@ def describe_limits(changes: SurfaceChanges, *, is_dense: bool) -> list[str]:
             f"Unconfirmed: {pluralize(count, 'changed area')} that chance, gaps, trees or walls may explain. "
             "The sigmas include their whole volume."
         )
+    if changes.moved_m3:
+        notes.append(
+            f"Only one object shows the shift between the maps. If it was moved itself, {changes.moved_m3:.0f} m³ "
+            "more were added and removed. The sigmas include that."
+        )
     if not changes.has_same_forms:
         notes.append("Too little relief is the same in both maps, so their horizontal shift is uncertain.")
     if not changes.knows_shapes:

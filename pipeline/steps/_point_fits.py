@@ -12,6 +12,7 @@ from pipeline.engine.errors import UsageError
 from pipeline.engine.facts import (
     NO_FIT,
     NO_GROUND,
+    TOO_COARSE,
     Estimate,
     HeightModel,
     MapRegistration,
@@ -33,6 +34,7 @@ from pipeline.refinement.control.registration import (
     UP,
     Registration,
     find_own_covariances,
+    has_open_ground,
     register_map,
     register_near,
 )
@@ -42,6 +44,7 @@ MOST_POINTS = 12_000
 """More points do not register a map any better: their neighbours have the same errors."""
 # A reference under a smaller share of the points does not stand for the whole map.
 _WHOLE_SHARE = 0.5
+_CROWN_SPACING_M = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,8 +189,19 @@ def _fit_all(comparison: _Comparison, sample: _Sample) -> RegisteredMap:
         if (of_part and of_part.fits) or not is_placed:
             fit, rows = of_part, covered
     if fit is None or not fit.fits:
-        return RegisteredMap(leave_unregistered(NO_FIT), sample.points, covered_share=sample.to_share(is_covered.sum()))
+        errors = _explain_misfit(surface, sample, covered)
+        return RegisteredMap(errors, sample.points, covered_share=sample.to_share(is_covered.sum()))
     return _describe_fit(comparison, sample, fit, rows, covered)
+
+
+def _explain_misfit(surface: ReferenceSurface, sample: _Sample, covered: Ints) -> MapRegistration:
+    """A closed wood fits only by its crowns, and sparse returns do not show these."""
+    points = sample.points[covered]
+    is_sparse = surface.spacing_m > _CROWN_SPACING_M and len(points) >= FEWEST_POINTS
+    has_plants = is_sparse and not is_open_site(points, surface.distance_m)
+    if has_plants and not has_open_ground(surface.compare(points, sample.find_covariances(covered))):
+        return leave_unregistered(TOO_COARSE) | MapRegistration(spacing_m=surface.spacing_m)
+    return leave_unregistered(NO_FIT)
 
 
 def _fit_ground(comparison: _Comparison) -> RegisteredMap:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -80,11 +81,11 @@ def write_comparison(
     first = open_points(before, dense=dense)
     same_grid = is_same_site_grid(first.crs, PointDataset(after / "points").crs)
     second = open_points(after, None if same_grid else first.crs, dense=dense)
-    changes = compare_surfaces(first, second)
+    stated = stated_errors(*(run.facts for run in runs))
+    changes = compare_surfaces(first, second, stated.horizontal_m if stated else math.inf)
     changed = changes.labels > 0
-    added, added_sigma = changes.volume(changed & (changes.change_m > 0.0))
-    removed, removed_sigma = changes.volume(changed & (changes.change_m < 0.0))
-    removed = abs(removed)
+    added, added_sigma = changes.total(1.0)
+    removed, removed_sigma = changes.total(-1.0)
     cell_m2 = changes.cell_m2
     compared_m2, changed_m2 = float((changes.sigma_m > 0.0).sum() * cell_m2), float(changed.sum() * cell_m2)
     east, north, up = changes.shift_m
@@ -93,7 +94,7 @@ def write_comparison(
         f"{format_estimate(removed, removed_sigma)} m³; a shift of the second map by {east:.2f} m east, "
         f"{north:.2f} m north and {up:.2f} m up was taken out"
     )
-    judgement = judge_agreement(changes, stated_errors(*(run.facts for run in runs)), of_both)
+    judgement = judge_agreement(changes, stated, of_both)
     notes = describe_limits(changes, is_dense=dense)
     found = {
         **result_fields(judgement),

@@ -196,7 +196,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        25,
+        26,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),

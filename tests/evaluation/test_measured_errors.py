@@ -43,7 +43,8 @@ def test_stated_sigmas_change_no_measured_figure(tmp_path, kind):
     for stated in (1 / 3, 3.0):
         other = NoisyMap(plants=1 / 3, stated=stated).score(tmp_path / str(stated), kind)
         assert list_measured(other) == pytest.approx(list_measured(facts), rel=0.01)
-        assert ("sigmas too small" in list_doubts(other)) == (stated < 1.0)
+        # Low plants lie between the photos and the other kinds, and could explain an error of 4 cm.
+        assert ("sigmas too small" in list_doubts(other)) == (stated < 1.0 and kind in {"tiles", *ON_RIG})
 
 
 @pytest.mark.parametrize("kind", KINDS)

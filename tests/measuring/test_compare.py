@@ -64,6 +64,31 @@ def yard(folder: Path, flight: int, change=lambda xyz: xyz, shape_m=0.04) -> Poi
     return PointDataset(folder / str(flight) / "points")
 
 
+def flat_yard(folder: Path, flight: int, pile_east_m: float, *, has_house: bool) -> PointDataset:
+    """A cone of 12 m radius and 5 m height. Each metre that it moves adds and removes its cross-section, 60 m²."""
+
+    def level(xyz):
+        x, y, _ = xyz.T
+        z = np.maximum(5.0 - 5.0 / 12.0 * np.hypot(x - pile_east_m, y), 0.0)
+        z += 4.0 * has_house * (np.abs(x + 30.0) < 7.0) * (np.abs(y - 35.0) < 4.0)
+        return np.column_stack([x, y, z + np.random.default_rng(flight).normal(0.0, 0.03, len(z))])
+
+    return yard(folder, flight, level)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("has_house", "shift_sigma_m", "is_told"), [(True, 2.0, True), (False, 0.05, True), (False, 2.0, False)]
+)
+def test_a_moved_pile_is_no_shift(tmp_path, has_house, shift_sigma_m, is_told):
+    maps = (flat_yard(tmp_path, flight, 3.0 * flight, has_house=has_house) for flight in (0, 1))
+    found = compare_surfaces(*maps, shift_sigma_m)
+    for volume_m3, sigma_m3 in map(found.total, (1.0, -1.0)):
+        assert abs(volume_m3 - 180.0) < 2.0 * sigma_m3
+        assert (sigma_m3 < 40.0) == is_told
+    assert any("moved itself" in note for note in describe_limits(found, is_dense=True)) != is_told
+
+
 def raised(where, by_m: float):
     return lambda xyz: xyz + np.outer(where(*xyz.T[:2]), (0.0, 0.0, by_m))
 

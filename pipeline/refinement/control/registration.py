@@ -207,7 +207,7 @@ def _fit_from(
     forms = replace(forms, similarity=held + forms.similarity)
     found = _fit_planes(np.array([forms.similarity] * 2), surface, points, covariance, forms, predicted)
     moved = middle_m + _undo_similarity(forms.similarity, around_m)
-    if (found and found.fits) or _has_open_ground(beside := surface.compare(moved, covariance)):
+    if (found and found.fits) or has_open_ground(beside := surface.compare(moved, covariance)):
         return found
 
     # In a wood, the crowns are all that both show. A rock face has no heights to compare either.
@@ -223,7 +223,8 @@ def _fit_from(
     )  # fmt: skip
 
 
-def _has_open_ground(found: SurfaceComparison) -> bool:
+def has_open_ground(found: SurfaceComparison) -> bool:
+    """Whether the survey has enough ground and roofs under a map to hold it."""
     return bool(found.over_plane.sum() * LEAST_UNCHANGED > LEAST_OPEN * found.covered.sum())
 
 

@@ -4,12 +4,14 @@ import numpy as np
 import pytest
 import rasterio
 import rasterio.shutil
-from pyproj import CRS
+import tifffile
+from pyproj import CRS, Transformer
 
 from pipeline.engine.errors import InputError
 from pipeline.geodesy.crs import add_vertical_datum, crs_height_datum
 from pipeline.readers.files import find_tiles
 from pipeline.readers.lidar.height_rasters import read_height_tile, read_raster_cells, sample_raster
+from pipeline.readers.lidar.tile_sets import read_stated_tile
 
 PLACE = rasterio.Affine(1.0, 0.0, 500_000.0, 0.0, -1.0, 4_100_020.0)
 ROW, COLUMN = np.mgrid[:20, :30]
@@ -125,6 +127,7 @@ def list_cells():
         ("\ufeffX,Y,Z\r\n", "{0},{1},{2}\r\n"),
         ("# DGM1\nHochwert\tRechtswert\tZ\n", "{1}\t{0}\t{2}\n"),
         ("x;y;z\n", "{0};{1};{2}\n"),
+        ("Easting,Northing,Zone,Elevation\n", "{0},{1},17,{2}\n"),
         ("", "   {0:12.2f}  {1:12.2f}  {2:8.2f}\n"),
     ],
 )
@@ -139,6 +142,33 @@ def test_an_xyz_grid_may_have_any_order_and_gaps(tmp_path, order, header, line):
     (tmp_path / "a.xyz").write_bytes((text.replace(".", ",") if ";" in line else text).encode())
     (tmp_path / "a.prj").write_text(CRS("EPSG:32617").to_wkt("WKT1_ESRI"))
     assert heights_m(tmp_path / "a.xyz") == pytest.approx(expected_m, nan_ok=True)
+
+
+def test_an_xyz_grid_may_end_in_a_web_page(tmp_path):
+    cells, expected_m = list_cells()
+    text = "".join(f"{x} {y} {z}\n" for x, y, z in cells) + "<!DOCTYPE html>\n<html>1 2 3</html>\n"
+    (tmp_path / "a.xyz").write_text(text)
+    (tmp_path / "a.prj").write_text(CRS("EPSG:32617").to_wkt("WKT1_ESRI"))
+    assert heights_m(tmp_path / "a.xyz") == pytest.approx(expected_m, nan_ok=True)
+
+
+def test_the_zone_may_stand_before_each_easting(tmp_path):
+    (tmp_path / "a.xyz").write_text("".join(f"17{x} {y} {z}\n" for x, y, z in list_cells()[0]))
+    tile = read_stated_tile(tmp_path / "a.xyz", "navd88", "EPSG:32617")
+    west, _ = Transformer.from_crs(CRS(tile.crs_wkt).to_2d(), "EPSG:32617").transform(*tile.minimum[:2])
+    assert west == pytest.approx(PLACE.c, abs=1.0)
+
+
+def test_the_key_for_the_unit_of_heights_outranks_that_of_their_datum(tmp_path):
+    keys = {1024: 1, 1025: 1, 3072: 32617, 4096: 5703, 4099: 9003}
+    directory = [1, 1, 0, len(keys), *(part for key, value in keys.items() for part in (key, 0, 1, value))]
+    tags = [
+        (34735, "H", len(directory), directory),
+        (33550, "d", 3, (1.0, 1.0, 0.0)),
+        (33922, "d", 6, (0.0, 0.0, 0.0, PLACE.c, PLACE.f, 0.0)),
+    ]
+    tifffile.imwrite(tmp_path / "a.tif", (SLOPE_M / US_FOOT_M).astype("f4"), extratags=tags)
+    assert heights_m(tmp_path / "a.tif", None) == pytest.approx(SLOPE_M, abs=1e-4)
 
 
 @pytest.mark.parametrize(

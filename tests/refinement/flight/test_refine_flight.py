@@ -13,7 +13,7 @@ from scipy.optimize import least_squares
 from scipy.stats import chi2
 
 from pipeline.flight import Flight, FramePair
-from pipeline.geometry._motion import velocities
+from pipeline.geometry._motion import measure_corner_sigmas, velocities
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import READOUT, Camera, LensSigmas, adjust_camera, lens_change
 from pipeline.geometry.poses import (
@@ -509,6 +509,13 @@ def test_frames_of_one_instant_have_finite_velocities() -> None:
         assert np.all(np.isfinite(found))
         assert np.all(np.isfinite(rest))
         assert np.abs(found).max() < 10.0
+
+
+def test_at_a_corner_the_camera_may_fly_either_way() -> None:
+    centre_m = 20.0 * np.array([(min(step, 4), max(step - 4, 0), 0.0) for step in range(9)])
+    poses = [replace(pose, velocity_m_s=None) for pose in logged(straight(9), Errors.none(9)).values()]
+    sigma_m_s = measure_corner_sigmas(poses, centre_m, 2.0 * np.arange(9.0))
+    np.testing.assert_allclose(sigma_m_s, np.hypot(10.0, 10.0) / 2.0 * np.eye(9)[4])
 
 
 def test_what_the_log_leaves_room_for() -> None:

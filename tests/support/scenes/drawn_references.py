@@ -75,14 +75,14 @@ class Reference:
             heights_m = self._grid(site, rng, is_terrain=self.is_terrain)
             self._write_rasters(folder, "model", heights_m, is_tiled=self.is_tiled)
         else:
-            returns = self._scan(site, rng)
-            self._write_clouds(folder, "cloud", returns, is_tiled=self.is_tiled)
+            returns = self.scan(site, rng)
+            self.write_clouds(folder, "cloud", returns, is_tiled=self.is_tiled)
         if self.beside == "merged copy" and self.is_raster:
             self._write_rasters(folder, "all", heights_m)
         elif self.beside == "merged copy":
-            self._write_clouds(folder, "all", returns)
+            self.write_clouds(folder, "all", returns)
         elif self.beside == "other form" and self.is_raster:
-            self._write_clouds(folder, "cloud", self._scan(site, rng))
+            self.write_clouds(folder, "cloud", self.scan(site, rng))
         elif self.beside == "other form":
             self._write_rasters(folder, "model", self._grid(site, rng, is_terrain=self.is_terrain))
         elif self.beside == "other model":
@@ -140,7 +140,7 @@ class Reference:
             ) as file:
                 file.write(np.nan_to_num(values[at], nan=-9999.0).astype(np.float32), 1)
 
-    def _scan(self, site, rng):
+    def scan(self, site, rng):
         """(n, 4) east, north, up and class. A laser enters the crowns, and a quarter of its pulses reach the ground."""
         places = rng.uniform(-_CLOUD_HALF_M, _CLOUD_HALF_M, (int(self.per_m2 * (2.0 * _CLOUD_HALF_M) ** 2), 2))
         places = places[places[:, 0] > self.west_m]
@@ -151,7 +151,7 @@ class Reference:
         returns = np.column_stack([places, up_m, np.where(above_m > 0.0, 1, 2)])
         return returns[above_m == 0.0] if self.is_terrain else returns
 
-    def _write_clouds(self, folder, name, returns, *, is_tiled=False):
+    def write_clouds(self, folder, name, returns, *, is_tiled=False):
         xyz = self._transform.crs_from_enu(returns[:, :3])
         for number, side in enumerate([(-1, -1), (-1, 1), (1, -1), (1, 1)] if is_tiled else [(0, 0)]):
             if (rows := np.all(returns[:, :2] * side > -_BUFFER_M, axis=1)).any():

@@ -61,10 +61,11 @@ def _plant(fault, errors, stated, rng):
     return errors
 
 
-def judge_reference(seed, folder, *, is_planted=False):
+def judge_reference(seed, folder, reference=None, *, is_planted=False):
     """Also returns the facts of the run, and its warnings."""
     rng = np.random.default_rng([seed, 156])
-    site, reference = Site.draw(SITES[seed % len(SITES)], rng), Reference.draw(rng)
+    site = Site.draw(SITES[seed % len(SITES)], rng)
+    reference = reference or Reference.draw(rng)
     fault = FAULTS[seed // len(SITES) % len(FAULTS)] if is_planted else ""
     # A reference is less accurate than five sigmas of RTK.
     has_rtk = rng.random() < 0.3 and not is_planted
@@ -73,6 +74,7 @@ def judge_reference(seed, folder, *, is_planted=False):
     text = f"{site.kind}, {'RTK' if has_rtk else 'plain'}; {reference.describe()}"
     outcome = Outcome(seed, text, fault, bool(site.has_relief and reference.spacing_m <= 2.0 and reference.is_whole))
 
+    folder.mkdir(exist_ok=True)
     context = make_context(folder)
     drawn.write(context)
     reference.write(site, folder / "tiles", rng)

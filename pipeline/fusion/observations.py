@@ -20,7 +20,7 @@ from pipeline.engine.tables import read_table, row_runs
 from pipeline.flight import Flight, FramePair, numpy_column, numpy_columns, select
 from pipeline.fusion.depth_observations import DepthObservations, world_points
 from pipeline.fusion.point_tracks import assign_features
-from pipeline.geodesy.crs import FrameTransform
+from pipeline.geodesy.crs import MetricTransform
 from pipeline.geometry.arrays import Bytes, Floats, Ints
 from pipeline.geometry.matches import SeenLens
 from pipeline.geometry.poses import PairPoses, PoseCovariances
@@ -45,7 +45,7 @@ class FusionInputs:
     flight: Flight  # The order of frames in `pose_covariances` defines their indices
     lenses: Mapping[str, SeenLens]  # By frame
     placed: Mapping[str, PairPoses]  # Final poses by pair
-    transform: FrameTransform  # From ENU to the output CRS
+    transform: MetricTransform  # From ENU to the output CRS
     method: str  # The method whose points are published
     cache: Path | None = None  # Of the run, with small copies of the photos for the colours
     features: Mapping[str, Path] = field(default_factory=dict)  # By frame, the file of `features` that has it

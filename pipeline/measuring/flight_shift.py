@@ -70,7 +70,7 @@ def find_lone_object(first_m: Floats, difference_m: Floats, shift_cells: Floats)
     is_known = np.isfinite(difference_m)
     if is_known.sum() < _FEWEST_POINTS:
         return None
-    rows, columns = np.indices(first_m.shape, np.float64, sparse=True)
+    rows, columns = (np.asarray(axis, np.float64) for axis in np.ogrid[: len(first_m), : first_m.shape[1]])
     relief_m = first_m - fit_bend(columns, rows, first_m, thin_cells(is_known.copy()))[0]
     least_m = OUTLIER_SIGMAS * SIGMA_PER_MAD * np.nanmedian(np.abs(relief_m))
     east, north = shift_cells

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
+from pathlib import Path
 from typing import Any, TypeVar
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from pipeline.engine._texts import numbered
 from pipeline.engine.tables import row_runs
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry._datum import FlightDatum
@@ -27,8 +29,6 @@ from pipeline.geometry.poses import (
     RelativePose,
 )
 from pipeline.geometry.rotations import enu_from_cam, quaternion_from_rotation, rotation_from_quaternion
-from pipeline.images.image_files import ImageFile
-from pipeline.readers.files import numbered
 from schemas import PAIRS, POSE_COVARIANCES, POSES
 
 _POSITION = ("east_m", "north_m", "up_m")
@@ -464,3 +464,18 @@ def relative_poses_from_table(table: pa.Table) -> dict[str, RelativePose]:
     by_lens = [None if one is None else np.array(one).reshape(6, 6) for one in table.column("cov_lens").to_pylist()]
     rows = (RelativePose(*row) for row in zip(rotation, translation, covariance, by_lens, strict=True))
     return dict(zip(table.column("pair_id").to_pylist(), rows, strict=True))
+
+
+@dataclass(frozen=True, slots=True)
+class ImageFile:
+    """The image of a frame."""
+
+    location: str  # Path or URL
+    sha256: str  # Checksum at ingest
+    pattern: str = ""  # Path of the file with what is fixed in the image; its name is a checksum
+    other_lenses: tuple[ImageFile, ...] = field(default=(), compare=False)  # Their photos of the same exposure
+
+    @property
+    def pixel_key(self) -> str:
+        """Names the pixels that matchers see."""
+        return self.sha256 + Path(self.pattern).stem

@@ -16,10 +16,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from pipeline.engine.config import MAX_FAILED_SHARE
 from pipeline.engine.errors import EpiTransferError, InputError, MissingInformationError
 from pipeline.engine.extras import missing_package_error
-from pipeline.engine.limits import MRK_BYTES
+from pipeline.engine.limits import MAX_FAILED_SHARE, MRK_BYTES
 from pipeline.engine.work import Work
 from pipeline.georeferencing._copies import mark_copies
 from pipeline.georeferencing._located_photos import admit_unplaced_frames, locate_photos

@@ -12,7 +12,7 @@ from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
 from pipeline.engine.facts import ClassesFacts
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.geodesy.units import metres_per_unit

@@ -16,11 +16,12 @@ import pyarrow.parquet as pq
 from pipeline.engine.errors import EmptyResultError, memory_hint
 from pipeline.engine.facts import DenseFacts, FuseFacts
 from pipeline.engine.flight_label import FlightLabel
+from pipeline.engine.layout import DENSE_DEPTH, DENSE_POINTS
 from pipeline.engine.progress import count_item, pluralize
 from pipeline.engine.rules import turn_off
-from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS, finished_file
 from pipeline.engine.stage import Context
 from pipeline.engine.tables import parquet_files
+from pipeline.engine.writing import finished_file
 from pipeline.flight import Flight, numpy_columns, split_by_pair
 from pipeline.fusion._error_parts import label_datum
 from pipeline.geodesy.conversion_record import check_same_conversion

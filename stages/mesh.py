@@ -7,7 +7,7 @@ from dataclasses import replace
 from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
 from pipeline.engine.facts import MeshFacts
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.stage import Context
 from pipeline.meshes.mesh_files import save_mesh
 from pipeline.meshes.model import build_mesh

@@ -12,10 +12,9 @@ from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.digests import digest_json
 from pipeline.engine.export_settings import OWN_PRODUCT, Product, ProductOptions, TemperatureConfig
 from pipeline.engine.facts import IngestFacts, OrthophotoFacts
+from pipeline.engine.layout import ORTHOPHOTO_FILE, PRODUCTS
 from pipeline.engine.lengths import check_unit
-from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import say, send_messages
-from pipeline.engine.run_folder import ORTHOPHOTO_FILE
 from pipeline.engine.stage import Context
 from pipeline.engine.versions import source_digest
 from pipeline.exports.formats import SIGMA_FILE, find_format

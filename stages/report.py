@@ -11,10 +11,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pipeline.engine.facts import ReportFacts
+from pipeline.engine.layout import ORTHOPHOTO_FILE, PRODUCTS
 from pipeline.engine.lineage import FOR_LATER_STAGES
-from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import pluralize
-from pipeline.engine.run_folder import ORTHOPHOTO_FILE
 from pipeline.engine.runner import IGNORED_KEYS
 from pipeline.engine.stage import Context
 from pipeline.readers.files import is_url

@@ -10,9 +10,9 @@ import numpy as np
 from pipeline.engine._references import SWEEPS
 from pipeline.engine.errors import EmptyResultError, run_checks
 from pipeline.engine.facts import NO_GROUND, DepthFacts, IngestFacts, RefineFacts, ScoreFacts, require
+from pipeline.engine.layout import DENSE_DEPTH, DENSE_POINTS
 from pipeline.engine.lengths import check_unit
 from pipeline.engine.registration_words import describe_open_ground
-from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS
 from pipeline.engine.stage import Context
 from pipeline.evaluation._ray_errors import find_mounting_covariance
 from pipeline.evaluation.baseline_models import BaselineOptions

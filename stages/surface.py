@@ -10,7 +10,7 @@ from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
 from pipeline.engine.facts import FlownCoverage, SurfaceFacts
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.stage import Context
 from pipeline.flight import numpy_columns
 from pipeline.geodesy.units import metres_per_unit

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
 from pipeline.engine.facts import TerrainFacts
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.lengths import check_unit
-from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.stage import Context
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.points.selection import describe_points, select_quality

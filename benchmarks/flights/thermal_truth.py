@@ -20,8 +20,8 @@ from PIL import Image
 from pipeline.engine.digests import digest_bytes
 from pipeline.engine.errors import EpiTransferError
 from pipeline.engine.export_settings import TemperatureConfig
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Singles
-from pipeline.images.image_files import ImageFile
 from pipeline.radiometry.temperature import read_celsius
 
 

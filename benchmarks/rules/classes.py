@@ -20,7 +20,7 @@ from pipeline.classes.class_map import build_classes
 from pipeline.classes.codes import NOISE, VEGETATION, PointClass
 from pipeline.classes.footprints import save_footprints
 from pipeline.classes.options import CLASS_OPTIONS, ClassOptions
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.work import Work
 from pipeline.points.colours import measure_greenness

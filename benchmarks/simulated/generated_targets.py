@@ -19,7 +19,7 @@ import numpy as np
 from pipeline.engine.digests import digest_bytes
 from pipeline.engine.executors import limit_threads
 from pipeline.engine.work import Work
-from pipeline.images.image_files import ImageFile
+from pipeline.flight import ImageFile
 from pipeline.marking.survey_marks import mark_survey
 from pipeline.report.marks_page import render_marks_page
 from tests.support.scenes.target_scenes import KINDS, write_target_scene

@@ -1,11 +1,21 @@
-"""The classes, by the codes of the ASPRS (LAS 1.4 R15, table 17)."""
+"""The classes of points, by the codes of the ASPRS (LAS 1.4 R15, table 17), and what gives a point its class."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 
+import numpy as np
+import pyarrow as pa
+
 from pipeline.engine.errors import UsageError
+from pipeline.geometry.arrays import AnyArray, Singles
+from pipeline.points.colours import COLOURS
+
+CLASS_COLUMNS = ("sigma_local_m", *COLOURS)
+"""What a `Classifier` reads beside x, y, z and quality."""
+Classifier = Callable[[pa.Table], tuple[AnyArray, Singles]]
+"""The classes (n,) of the points of a table; and their heights above ground in m, or NaN."""
 
 
 class PointClass(IntEnum):
@@ -61,3 +71,8 @@ def parse_classes(given: str | int | Sequence[int]) -> tuple[PointClass, ...]:
             expected="codes with commas between them: " + ", ".join(f"{one.value} {one.label}" for one in PointClass),
         )  # fmt: skip
     return tuple(sorted(known[word] for word in words))
+
+
+def leave_unclassified(table: pa.Table) -> tuple[AnyArray, Singles]:
+    """The `Classifier` of a map without ground."""
+    return np.full(table.num_rows, PointClass.OTHER, np.uint8), np.full(table.num_rows, np.nan, np.float32)

@@ -2,31 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from functools import partial
 
 import numpy as np
 import pyarrow as pa
 
 from pipeline.classes.class_map import ClassMap
-from pipeline.classes.codes import PointClass
+from pipeline.classes.codes import CLASS_COLUMNS, Classifier
 from pipeline.geometry.arrays import AnyArray, Bools, Singles
-from pipeline.points.colours import COLOURS
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import ReprojectedPoints
 from pipeline.points.selection import SelectedPoints
 from schemas.points import CLASSIFIED_POINTS
-
-CLASS_COLUMNS = ("sigma_local_m", *COLOURS)
-"""What a `Classifier` reads beside x, y, z and quality."""
-
-Classifier = Callable[[pa.Table], tuple[AnyArray, Singles]]
-"""The classes (n,) of the points of a table; and their heights above ground in m, or NaN."""
-
-
-def leave_unclassified(table: pa.Table) -> tuple[AnyArray, Singles]:
-    """The `Classifier` of a map without ground."""
-    return np.full(table.num_rows, PointClass.OTHER, np.uint8), np.full(table.num_rows, np.nan, np.float32)
 
 
 def make_classifier(classes: ClassMap, points: PointDataset) -> Classifier:

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pyarrow as pa
 
-from pipeline.engine.run_folder import finished_file
 from pipeline.engine.tables import write_table
 from pipeline.engine.work import Item, Work
+from pipeline.engine.writing import finished_file
 from schemas import TABLES
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import fields, is_dataclass, replace
 from typing import Any, TypeVar, cast
@@ -27,3 +28,8 @@ def rewrite_texts(texts: _Texts, rewrite: Callable[[str], str]) -> _Texts:
         return value
 
     return cast("_Texts", visit(texts))
+
+
+def numbered(name: str) -> tuple[str, str]:
+    """A key that sorts names by their numbers: 9 comes before 10."""
+    return re.sub(r"[0-9]+", lambda digits: digits[0].zfill(20), name), name

@@ -21,8 +21,6 @@ from pipeline.engine.text_encodings import decode_text
 from pipeline.engine.workflow_text import MAX_SHOWN_CHARACTERS, parse_toml
 
 Sections = dict[str, dict[str, Any]]
-# The default of `max_failed_share` in every stage.
-MAX_FAILED_SHARE = 0.5
 ConfigModels = Mapping[str, type[BaseModel]]
 _NONE = "none"
 WHOLE_SECTION = "*"

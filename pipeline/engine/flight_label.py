@@ -12,7 +12,7 @@ from typing import Any
 
 from pipeline.engine.digests import FileDigests, digest_file, digest_json
 from pipeline.engine.errors import InputError
-from pipeline.engine.manifests import Records
+from pipeline.engine.stage_records import Records
 from pipeline.engine.tables import read_table
 
 LABEL_KEY = "epitransfer"

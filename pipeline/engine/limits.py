@@ -25,6 +25,9 @@ from dataclasses import dataclass
 
 from pipeline.engine.errors import InputError
 
+# The default of `max_failed_share` in every stage.
+MAX_FAILED_SHARE = 0.5
+
 
 @dataclass(frozen=True, slots=True)
 class Limit:

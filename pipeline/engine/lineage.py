@@ -14,9 +14,9 @@ from typing import Any
 from pipeline.engine.config import Configuration, is_path_field
 from pipeline.engine.digests import FileDigests
 from pipeline.engine.errors import UsageError, quote
-from pipeline.engine.manifests import MISSING, Records, replaced_inputs
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.stage import Stage, StageConfig
+from pipeline.engine.stage_records import MISSING, Records, replaced_inputs
 
 FOR_LATER_STAGES = frozenset({"ingest.crs", "ingest.flight_id"})
 """Settings that count in the keys of the stages that declare them, not in that of their section."""

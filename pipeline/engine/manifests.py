@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import InputError
+from pipeline.engine.stage_records import Record, digest_facts
 
 PROGRAM = "epitransfer"
 MANIFEST_VERSION = 2
@@ -16,13 +17,6 @@ _RECORD_FIELDS = {
     "version": int, "summary": str, "key": str, "parts": dict, "config": dict, "outputs": dict, "items": dict,
     "facts": dict, "warnings": list, "seconds": float,
 }  # fmt: skip
-
-Record = dict[str, Any]
-Records = Mapping[str, Mapping[str, Any]]
-MISSING = "missing"
-"""In the key of a stage, for an input that it did without."""
-PRODUCTS = {name: f"products/{name}" for name in ("surface", "terrain", "classes", "orthophoto", "mesh")}
-"""The stages of the products, each with its output."""
 
 
 def read_manifest(path: Path) -> dict[str, Any] | None:
@@ -70,22 +64,6 @@ def with_checksum(record: Mapping[str, Any]) -> Record:
     """A record with the checksum of its other fields."""
     fields = {key: value for key, value in record.items() if key != "checksum"}
     return {**fields, "checksum": digest_json(fields)}
-
-
-def digest_facts(record: Mapping[str, Any]) -> str:
-    """The digest of the facts in a record, without the place of the sources and what lies unused beside them."""
-    left_out = (record.get("place"), "unused_inputs")
-    return digest_json({key: value for key, value in record.get("facts", {}).items() if key not in left_out})
-
-
-def replaced_inputs(records: Records, stage: str, facts_of: Collection[str] = ()) -> list[str]:
-    """The tables that a stage has used, and that were replaced since; also the facts of the stages `facts_of`."""
-    used = records.get(stage, {}).get("parts", {})
-    present = {
-        name.rstrip("/"): entry["sha256"] for one in records.values() for name, entry in one.get("outputs", {}).items()
-    }
-    present |= {f"facts of {name}": digest_facts(records[name]) for name in facts_of if name in records}
-    return [name for name, value in present.items() if used.get(name, value) not in (value, MISSING)]
 
 
 def _has_valid_checksum(record: Any) -> bool:

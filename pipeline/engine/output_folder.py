@@ -14,9 +14,9 @@ from filelock import FileLock
 from pipeline.engine._locks import check_locks
 from pipeline.engine.errors import MissingDependencyError, ResourceError, UsageError
 from pipeline.engine.extras import install_command
-from pipeline.engine.run_folder import sync
 from pipeline.engine.storage import call_storage, find_filesystem, move
 from pipeline.engine.temporary_folders import temporary_folder
+from pipeline.engine.writing import sync
 
 # The package for each kind of storage that shows an object only when its upload is complete.
 _DRIVERS = {"s3": "s3fs", "gs": "gcsfs", "gcs": "gcsfs", "az": "adlfs", "abfs": "adlfs"}

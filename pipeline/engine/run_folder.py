@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
-import sys
 import threading
-import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict
@@ -22,14 +19,20 @@ from pipeline.engine.config import WorkflowSource
 from pipeline.engine.digests import FileDigests, digest_json
 from pipeline.engine.errors import ResourceError, UsageError
 from pipeline.engine.facts import RunFacts
-from pipeline.engine.manifests import MANIFEST_VERSION, PRODUCTS, PROGRAM, read_manifest, replaced_inputs, with_checksum
+from pipeline.engine.layout import (
+    MANIFEST,
+    PRODUCTS,
+    STATE_FOLDER,
+    find_cache,
+)
+from pipeline.engine.manifests import MANIFEST_VERSION, PROGRAM, read_manifest, with_checksum
+from pipeline.engine.stage_records import replaced_inputs
 from pipeline.engine.storage import follow_move, move
 from pipeline.engine.verdict import Judgement, judge_run
 from pipeline.engine.versions import installed_versions
+from pipeline.engine.writing import json_text, sync, write_json
 from schemas import TABLES
 
-MANIFEST = "manifest.json"
-STATE_FOLDER = ".epitransfer"
 RECORD_FILE = "record.json"
 FAILURE_FILE = "failure.txt"
 # QGIS projects are made to be changed: a changed one does not make its stage stale.
@@ -38,10 +41,6 @@ DATASETS = frozenset({
     "matches", "features", "depths", "points", "observations", "dense", "scores", "images", "sweeps", "report",
     "further_depths", "ghosts", "sensitivity", *PRODUCTS.values(),
 })  # fmt: skip
-# The folders in `dense`.
-DENSE_DEPTH, DENSE_POINTS, DENSE_SKY, DENSE_LOCAL = "depth", "points", "sky", "local"
-# The raster in `products/orthophoto`.
-ORTHOPHOTO_FILE = "orthophoto.tif"
 _FORMAT_1_SUFFIXES = frozenset({".parquet", ".json", ".html", ".jpg", ".png", ".npy", ".npz"})
 # Later stages would read these wherever they exist. A product is made again by whatever needs it.
 _USED_ONLY_IF_NAMED = ("dense", "score", "sensitivity")
@@ -66,7 +65,7 @@ class RunFolder:
     @property
     def cache(self) -> Path:
         """Folder of content-addressed files that later runs reuse."""
-        return self.root / STATE_FOLDER / "cache"
+        return find_cache(self.root)
 
     @cached_property
     def digests(self) -> FileDigests:
@@ -359,53 +358,3 @@ def _unused_path(path: Path) -> Path:
         number += 1
         free = path.with_name(f"{path.stem}-{number}{path.suffix}")
     return free
-
-
-def sync(path: Path) -> None:
-    """Waits until a file, or the list of names in a folder, is on disk."""
-    windows = sys.platform == "win32"
-    if windows and path.is_dir():
-        # Windows has no such call for folders, and needs write access to a file.
-        return
-    handle = os.open(path, os.O_RDWR if windows else os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
-
-
-@contextmanager
-def finished_file(path: Path, unfinished: Path) -> Iterator[Path]:
-    """A temporary name in the folder `unfinished`; the file becomes `path` only when it is complete."""
-    for folder in (unfinished, path.parent):
-        folder.mkdir(parents=True, exist_ok=True)
-    # A cluster may run a shard twice at once, so each run writes its own file; both have the same bytes.
-    temporary = unfinished / f"{uuid.uuid4().hex}{path.suffix}"
-    yield temporary
-    # Sync before the rename: after a power cut, an existing file counts as complete.
-    sync(temporary)
-    move(temporary, path)
-
-
-def write_json(path: Path, value: Any, temporary: Path | None = None) -> None:
-    """Writes JSON atomically; see `write_text`."""
-    write_text(path, json_text(value), temporary)
-
-
-def json_text(value: Any) -> str:
-    """JSON text in the format of the run folder."""
-    return json.dumps(value, indent=1, sort_keys=False, default=str) + "\n"
-
-
-def write_text(path: Path, text: str, temporary: Path | None = None) -> None:
-    """Writes a text file atomically: if writing fails, the old file stays."""
-    temporary = temporary or path.with_name(f".{path.name}.tmp")
-    try:
-        temporary.write_text(text, encoding="utf-8")
-        sync(temporary)
-        move(temporary, path)
-    except BaseException:
-        with suppress(OSError):
-            temporary.unlink(missing_ok=True)
-        raise
-    sync(path.parent)

@@ -39,12 +39,13 @@ from pipeline.engine.lineage import (
     update_command,
 )
 from pipeline.engine.machine import MemoryWatch
-from pipeline.engine.manifests import MISSING, digest_facts
 from pipeline.engine.progress import ProgressReporter
-from pipeline.engine.run_folder import DATASETS, RunFolder, output_name, write_text
+from pipeline.engine.run_folder import DATASETS, RunFolder, output_name
 from pipeline.engine.stage import Context, Stage, StageConfig, read_setting_part
+from pipeline.engine.stage_records import MISSING, digest_facts
 from pipeline.engine.tables import check_table_files, parquet_files
 from pipeline.engine.versions import installed_versions
+from pipeline.engine.writing import write_text
 from schemas import TABLES
 
 # Keys that do not change the outputs: a stage stays fresh when they change.

@@ -11,12 +11,13 @@ from typing import Annotated, Any, Literal, TypeVar
 import pyarrow as pa
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
-from pipeline.engine.config import MAX_FAILED_SHARE, Configuration, is_path_field
+from pipeline.engine.config import Configuration, is_path_field
 from pipeline.engine.digests import FileDigests
 from pipeline.engine.executors import Executor
 from pipeline.engine.facts import IngestFacts, StageFacts
 from pipeline.engine.flight_label import FlightLabel, label_flight
 from pipeline.engine.lengths import label_lengths
+from pipeline.engine.limits import MAX_FAILED_SHARE
 from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import RunFolder, output_name
 from pipeline.engine.tables import read_table, write_batches, write_table

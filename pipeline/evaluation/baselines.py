@@ -16,8 +16,8 @@ from scipy.ndimage import map_coordinates
 
 from pipeline.engine.errors import InputError
 from pipeline.evaluation.baseline_models import BaselineOptions, FoundModel
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bytes, Floats, Singles
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_colour
 from pipeline.matching.networks.devices import run_in_batches
 

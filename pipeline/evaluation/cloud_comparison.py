@@ -15,8 +15,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from scipy.spatial import cKDTree
 
-from pipeline.classes.options import CLASS_OPTIONS
-from pipeline.classes.points import CLASS_COLUMNS, Classifier, leave_unclassified
+from pipeline.classes.codes import CLASS_COLUMNS, Classifier, leave_unclassified
 from pipeline.engine.tables import open_dataset, table_errors
 from pipeline.evaluation.lidar_depth import LEAST_ROUNDNESS
 from pipeline.evaluation.lidar_store import LidarSurvey, box_in_crs
@@ -26,7 +25,7 @@ from pipeline.geodesy.crs import FrameTransform, MetricTransform
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from pipeline.geometry.groups import starts_group
 from pipeline.geometry.planes import fit_normals
-from pipeline.points.colours import measure_greenness
+from pipeline.points.colours import LEAF_GREENNESS, measure_greenness
 from pipeline.points.geoparquet import COVARIANCE, PointDataset, coordinates, covariances
 from pipeline.readers.lidar.decoding import run_decoder, sample_covariances
 from pipeline.readers.lidar.tiles import LidarTile
@@ -472,7 +471,7 @@ class FusedPointIndex:
                 batches = [batch.take(np.arange(0, len(batch), self.step)) for batch in scan.to_batches()]
                 table = pa.Table.from_batches(batches, scan.projected_schema)
             if table.num_rows:
-                is_green = measure_greenness(table) > CLASS_OPTIONS.least_greenness
+                is_green = measure_greenness(table) > LEAF_GREENNESS
                 labels = np.column_stack([self.classify(table)[0], is_green])
                 local_m = numpy_column(table, "sigma_local_m" if "sigma_local_m" in described else "sigma_z_m")
                 shape_m = numpy_column(table, "sigma_shape_m") if "sigma_shape_m" in described else np.nan * local_m

@@ -45,9 +45,9 @@ from pipeline.evaluation.reference import (
     NearbyReturns,
 )
 from pipeline.evaluation.reference_error import ReferenceAccuracy
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.images._recent_photos import RecentPhotos
-from pipeline.images.image_files import ImageFile
 from pipeline.refinement.control.open_ground import OpenGround
 from pipeline.refinement.control.reference_surface import is_held_out
 from schemas import SCORES

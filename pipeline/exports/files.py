@@ -30,11 +30,12 @@ from pipeline.engine._acceptance import acceptance_fields
 from pipeline.engine.assessment import Assessment
 from pipeline.engine.digests import digest_file
 from pipeline.engine.errors import ResourceError, UsageError
+from pipeline.engine.layout import MANIFEST
 from pipeline.engine.progress import pluralize, say
-from pipeline.engine.run_folder import MANIFEST, RunFolder, sync
 from pipeline.engine.storage import move
 from pipeline.engine.temporary_folders import PREFIX, remove_abandoned, safely_named, temporary_folder
 from pipeline.engine.verdict import verdict_fields
+from pipeline.engine.writing import sync
 from pipeline.exports.formats import (
     CRS_FILE,
     FORMATS,
@@ -46,7 +47,7 @@ from pipeline.exports.formats import (
     FormatKind,
     list_suffixes,
 )
-from pipeline.exports.records import ExportRecord, ExportRecords, FileRecord, plain_path
+from pipeline.exports.records import ExportingRun, ExportRecord, ExportRecords, FileRecord, plain_path
 from pipeline.geodesy.crs_texts import prj_text
 from pipeline.rasters.geotiff import own_band_names
 
@@ -73,7 +74,7 @@ _BLOCK = 1 << 20
 class Provenance:
     """What an export is made of."""
 
-    run: RunFolder  # keeps the record
+    run: ExportingRun  # keeps the record
     key: str  # digest of all that decides the content
     renews: bool = False  # replaces its own earlier files without being asked, as a workflow does
     same_crs: Collection[Path] = ()  # exports that are written again with this one, and so can share a new .prj

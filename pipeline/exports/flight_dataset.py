@@ -112,7 +112,7 @@ class FlightDataset:
                 pass
             self._folder.put(file, _TEXT_PARTITION)
         with PointsWriter(
-            file, self.crs, points.bounds, POINTS if self.is_plain else _PARTITIONED, verdict,
+            file, self.crs, points.bounds, POINTS if self.is_plain else _PARTITIONED, verdict_tags(verdict),
             epoch=points.epoch, is_portable=True, label=label, tags=tags,
         ) as writer:  # fmt: skip
             for table in join_row_groups(points.tables()):

@@ -10,7 +10,8 @@ import numpy as np
 import pyarrow as pa
 from pyproj import CRS
 
-from pipeline.classes.points import Classifier, leave_unclassified, read_classified
+from pipeline.classes.codes import Classifier, leave_unclassified
+from pipeline.classes.points import read_classified
 from pipeline.engine.verdict import Judgement, verdict_tags
 from pipeline.exports.styles import add_styles
 from pipeline.geodesy.crs_texts import split_height_axis

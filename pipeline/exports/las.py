@@ -26,7 +26,7 @@ from laspy.vlrs.vlrlist import VLRList
 from pyproj import CRS
 from pyproj.exceptions import CRSError
 
-from pipeline.classes.points import Classifier, leave_unclassified
+from pipeline.classes.codes import Classifier, leave_unclassified
 from pipeline.engine.verdict import Judgement, verdict_fields
 from pipeline.engine.work import Work
 from pipeline.geodesy.enu import has_unit

@@ -11,9 +11,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
 
-from pipeline.classes.points import Classifier, leave_unclassified, read_classified
+from pipeline.classes.codes import Classifier, leave_unclassified
+from pipeline.classes.points import read_classified
 from pipeline.engine.lengths import label_lengths
-from pipeline.engine.verdict import Judgement, verdict_fields, verdict_lines
+from pipeline.engine.verdict import Judgement, verdict_fields, verdict_lines, verdict_tags
 from pipeline.exports.formats import VERDICT_FILE
 from pipeline.exports.spreadsheets import escape_formulas
 from pipeline.geodesy.crs_texts import crs_label
@@ -60,7 +61,7 @@ def write_parquet(
         points.crs,
         points.bounds,
         CLASSIFIED_POINTS,
-        verdict,
+        verdict_tags(verdict),
         epoch=points.epoch,
         is_portable=True,
         label=points.label,

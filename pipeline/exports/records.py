@@ -9,15 +9,26 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from filelock import FileLock
 from pydantic import TypeAdapter
 
-from pipeline.engine.digests import digest_file
-from pipeline.engine.run_folder import STATE_FOLDER, write_json
+from pipeline.engine.digests import FileDigests, digest_file
+from pipeline.engine.layout import STATE_FOLDER
 from pipeline.engine.storage import follow_move
+from pipeline.engine.writing import write_json
 from pipeline.exports.formats import CRS_FILE, FORMATS
+
+
+class ExportingRun(Protocol):
+    """What an export needs of the run that keeps its record."""
+
+    root: Path
+
+    @property
+    def digests(self) -> FileDigests:
+        """Of the files that it has seen."""
 
 
 @dataclass(frozen=True, slots=True)

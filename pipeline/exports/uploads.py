@@ -11,14 +11,16 @@ from filelock import FileLock
 
 from pipeline.engine.digests import digest_file, digest_remote
 from pipeline.engine.errors import UsageError
+from pipeline.engine.layout import STATE_FOLDER
 from pipeline.engine.output_folder import OutputFolder
-from pipeline.engine.run_folder import STATE_FOLDER, RunFolder, write_json
+from pipeline.engine.writing import write_json
+from pipeline.exports.records import ExportingRun
 
 
 class Uploads:
     """The uploads of one run. It remembers the digests of what it has sent, and so knows its own files."""
 
-    def __init__(self, run: RunFolder, local: Path, url: str) -> None:
+    def __init__(self, run: ExportingRun, local: Path, url: str) -> None:
         self._run = run
         self._local = local.resolve()
         self._remote = OutputFolder(url)

@@ -11,6 +11,9 @@ from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import MeasuredPose
 
+# A slower camera shows no error of a time: its direction is mostly noise.
+LEAST_SPEED_M_S = 0.5
+
 # No survey drone flies faster.
 _FASTEST_M_S = 60.0
 # Velocities are not estimated across longer gaps.

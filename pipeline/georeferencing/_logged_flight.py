@@ -9,12 +9,11 @@ from functools import partial
 
 import numpy as np
 
-from pipeline.flight import OFFSET_SIGMAS, Flight, PhotoTags, build_measured_pose, rank_by_capture
+from pipeline.flight import OFFSET_SIGMAS, Flight, ImageFile, PhotoTags, build_measured_pose, rank_by_capture
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import MeasuredPose
 from pipeline.geometry.rotations import enu_from_cam, gimbal_angles, quaternion_from_rotation, rotation_from_quaternion
-from pipeline.images.image_files import ImageFile
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration
 from pipeline.readers.photos.dji_tags import PositionTrust
 from pipeline.readers.photos.photo_records import PhotoRecord

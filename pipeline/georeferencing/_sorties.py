@@ -11,12 +11,13 @@ from typing import Literal
 
 import numpy as np
 
+from pipeline.engine._texts import numbered
 from pipeline.engine.facts import SortieFacts
 from pipeline.geodesy.enu import ecef_from_geodetic
 from pipeline.geometry._paths import LONGEST_PAUSE_S, Exposures, find_timelines
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.groups import rows_by_group
-from pipeline.readers.files import numbered, relative_to
+from pipeline.readers.files import relative_to
 from pipeline.readers.photos.photo_records import PhotoRecord
 
 SortieRule = Literal["auto", "folders"]

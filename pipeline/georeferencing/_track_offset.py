@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from pipeline.geometry._motion import LEAST_SPEED_M_S
 from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.exposure_alignment import FEWEST_MATCHES
 
@@ -20,8 +21,6 @@ _FARTHEST_M = 15.0
 _LEAST_SIGMA_M = 0.5
 # Offsets that differ by more than this are different solutions.
 _APART_S = 3.0
-# A slower camera shows no error of a time: its direction is mostly noise.
-LEAST_SPEED_M_S = 0.5
 # Any other solution must be less likely by this margin (log-odds).
 OFFSET_MARGIN = 6.0
 # Logged positions and attitudes are late by an unknown time. This lag is systematic, so averaging does not remove it.

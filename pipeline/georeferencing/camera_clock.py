@@ -16,6 +16,7 @@ from itertools import pairwise
 
 import numpy as np
 
+from pipeline.engine._texts import numbered
 from pipeline.engine.progress import pluralize
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Bools, Floats, Ints
@@ -29,7 +30,6 @@ from pipeline.georeferencing.exposure_alignment import (
     align_photos_to_events,
 )
 from pipeline.georeferencing.log_streams import LogStreams
-from pipeline.readers.files import numbered
 from pipeline.readers.flight_log import SHUTTER_LAG_SIGMA_S, ExposureStream, Nanoseconds, nearest_index, unix_us
 from pipeline.readers.gps_time import ZONE_STEP_S
 from pipeline.readers.interpolation import find_brackets, interpolate

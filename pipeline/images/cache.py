@@ -17,9 +17,9 @@ import cv2
 import numpy as np
 
 from pipeline.engine.errors import InputError
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bytes
 from pipeline.images.false_colours import convert_to_grey
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import prepare_grey, read_reduced
 from pipeline.readers.photos.image_decoding import decode_reduced, halve_to
 

@@ -17,8 +17,8 @@ import cv2
 import numpy as np
 
 from pipeline.engine.digests import digest_bytes
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Singles
-from pipeline.images.image_files import ImageFile
 
 # Sigma of the blur that separates a pattern's detail from the shading of the image, px.
 DETAIL_PX = 8.0

@@ -4,30 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 import pyarrow as pa
 
+from pipeline.flight import ImageFile
 from pipeline.readers.remote_copies import find_copy
 
 # Fixed patterns, and images that ingest extracted from a bag or video, are in the run folder and have this prefix.
 RUN_IMAGES = "run://images/"
-
-
-@dataclass(frozen=True, slots=True)
-class ImageFile:
-    """The image of a frame."""
-
-    location: str  # Path or URL
-    sha256: str  # Checksum at ingest
-    pattern: str = ""  # Path of the file with what is fixed in the image; its name is a checksum
-    other_lenses: tuple[ImageFile, ...] = field(default=(), compare=False)  # Their photos of the same exposure
-
-    @property
-    def pixel_key(self) -> str:
-        """Names the pixels that matchers see."""
-        return self.sha256 + Path(self.pattern).stem
 
 
 @dataclass(frozen=True, slots=True)

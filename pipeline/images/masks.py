@@ -14,8 +14,9 @@ import numpy as np
 from pipeline.engine.errors import InputError
 from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
+from pipeline.flight import ImageFile
 from pipeline.images.fixed_pattern import add_obstacles
-from pipeline.images.image_files import RUN_IMAGES, ImageFile
+from pipeline.images.image_files import RUN_IMAGES
 from pipeline.readers.files import ImageNames, MaskFiles, count_shared_folders, relative_to, without_suffix
 from pipeline.readers.mask_names import is_in_mask_folder, masked_name
 from pipeline.readers.photos.mask_images import MaskDoubt, read_mask, turn_as_stored

@@ -13,9 +13,9 @@ import numpy as np
 from pipeline.engine.digests import FileVersion
 from pipeline.engine.errors import InputError
 from pipeline.engine.storage import open_file
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bytes, Floats
 from pipeline.images.fixed_pattern import remove_pattern
-from pipeline.images.image_files import ImageFile
 from pipeline.readers.photos.dji_tags import UnusablePhotoError
 from pipeline.readers.photos.image_decoding import Bands, decode_bands, decode_image, decode_reduced, halve_to
 from pipeline.readers.photos.radiometry import Radiometry, read_radiometry

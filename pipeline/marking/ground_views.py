@@ -10,11 +10,11 @@ import cv2
 import numpy as np
 from scipy.spatial import KDTree
 
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bools, Bytes, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.georeferencing.control_points import GroundControlPoint
-from pipeline.images.image_files import ImageFile
 from pipeline.refinement.control.gcp_solver import PixelRays, triangulate
 
 _NEIGHBOURS = 9  # Points that give the height of a place

@@ -17,9 +17,9 @@ import cv2
 import numpy as np
 
 from pipeline.engine.progress import count_item
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Ints, Singles
 from pipeline.images.cache import write_cache_file
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_grey, resize_image, shrunk_size, to_full_pixels
 
 

@@ -13,10 +13,10 @@ import numpy as np
 
 from pipeline.engine.executors import release_freed_memory
 from pipeline.engine.progress import count_item
+from pipeline.flight import ImageFile
 from pipeline.geometry.matches import Matches
 from pipeline.geometry.poses import relative_pose
 from pipeline.images._recent_photos import RecentPhotos
-from pipeline.images.image_files import ImageFile
 from pipeline.matching.features import prefetch, store_features
 from pipeline.matching.guides import GuidedPair
 from pipeline.matching.matcher import SearchLimits

@@ -13,6 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.digests import digest_bytes
+from pipeline.flight import ImageFile
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.cameras import Camera
@@ -21,7 +22,6 @@ from pipeline.geometry.pair_fit import fit_pair
 from pipeline.geometry.poses import MeasuredPose, RelativePose
 from pipeline.images._recent_photos import RecentPhotos
 from pipeline.images.fixed_pattern import remove_pattern, shows_scene
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_colour, read_grey
 from pipeline.matching.features import Features, cached_features, prefetch
 from pipeline.matching.matcher import Matcher, PairImage, SearchLimits

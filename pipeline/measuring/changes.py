@@ -25,7 +25,7 @@ from scipy.ndimage import (
 )
 
 from pipeline.engine.errors import EmptyResultError
-from pipeline.engine.verdict import Judgement
+from pipeline.engine.verdict import Judgement, verdict_tags
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from pipeline.measuring.flight_shift import find_lone_object, register_flights, thin_cells
@@ -334,7 +334,8 @@ def write_changed_points(
     """
     shape = np.array(changes.change_m.shape)
     slopes = np.nan_to_num(np.array(np.gradient(changes.expected_m)))
-    with PointsWriter(path, after.crs, after.bounds, CHANGES, verdict, epoch=after.epoch, is_portable=True) as writer:
+    tags = verdict_tags(verdict)
+    with PointsWriter(path, after.crs, after.bounds, CHANGES, tags, epoch=after.epoch, is_portable=True) as writer:
         for table in after.within(None, ("sigma_local_m",)):
             xyz, own = coordinates(table), table.column("sigma_local_m").to_numpy()
             x, y = (xyz[:, :2] - changes.offset).T

@@ -9,10 +9,9 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from pipeline.flight import Flight
+from pipeline.flight import Flight, ImageFile
 from pipeline.geometry.arrays import Bools, Bytes, Floats, Singles
 from pipeline.images.fixed_pattern import hidden_pixels
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_reduced, shrunk_size
 from pipeline.meshes.kernels import draw_triangles, project_points
 from pipeline.meshes.site import MeshSite

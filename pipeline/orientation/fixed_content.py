@@ -12,12 +12,13 @@ import numpy as np
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.work import Work
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bytes, Floats, Ints, Singles
 from pipeline.georeferencing._logged_flight import LoggedFlight
 from pipeline.images import pattern_search as search
 from pipeline.images.cache import read_luminance
 from pipeline.images.fixed_pattern import FixedPattern, subtract_offsets
-from pipeline.images.image_files import RUN_IMAGES, ImageFile
+from pipeline.images.image_files import RUN_IMAGES
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.readers.photos.image_decoding import halve_to
 

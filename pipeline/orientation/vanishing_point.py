@@ -14,12 +14,11 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from pipeline.flight import FirstPose
+from pipeline.flight import FirstPose, ImageFile
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.images.cache import read_working_copy
 from pipeline.images.fixed_pattern import shows_scene
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import resize_quickly, to_full_pixels
 from pipeline.orientation.links import unit_vectors
 

@@ -18,7 +18,6 @@ from pipeline.engine.earlier_tables import upgrade_table
 from pipeline.engine.errors import InputError
 from pipeline.engine.flight_label import LABEL_KEY, FlightLabel
 from pipeline.engine.tables import parquet_files
-from pipeline.engine.verdict import Judgement, verdict_tags
 from pipeline.geodesy.crs_texts import join_height_axis, split_height_axis
 from pipeline.geodesy.units import GroundScale, metres_per_unit, unit_symbols
 from pipeline.geometry._datum import DatumCovariance
@@ -121,7 +120,7 @@ class PointsWriter:
         crs: CRS,
         bounds: tuple[float, ...],
         schema: TableSchema = POINTS,
-        verdict: Judgement | None = None,
+        verdict: Mapping[str, str] | None = None,
         *,
         epoch: float | None = None,
         is_portable: bool = False,
@@ -130,7 +129,7 @@ class PointsWriter:
     ) -> None:
         plain = _with_units(schema.arrow_schema(), crs)
         metadata = {**(plain.metadata or {}), b"geo": json.dumps(_geo(crs, bounds, epoch)).encode()}
-        metadata |= verdict_tags(verdict) | ({LABEL_KEY: label.to_text()} if label else {})
+        metadata |= {**(verdict or {})} | ({LABEL_KEY: label.to_text()} if label else {})
         self._schema = plain.with_metadata({**metadata, **(tags or {})})
         self._label = label
         floats = [field.name for field in plain if pa.types.is_floating(field.type)]

@@ -14,9 +14,9 @@ import numpy as np
 from pipeline.engine.errors import InputError
 from pipeline.engine.facts import PanelReading
 from pipeline.engine.progress import pluralize
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import AnyArray, Bools, Singles
 from pipeline.geometry.cameras import Camera
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_bands, read_file
 from pipeline.radiometry.panel_flights import has_own_panel, select_readings
 from pipeline.readers.photos import makers

@@ -15,8 +15,8 @@ from pipeline.engine.errors import InputError
 from pipeline.engine.facts import PanelReading
 from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work, apply_to_one
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import AnyArray, Floats, Singles
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_bands
 from pipeline.radiometry.bands import BandPhoto, calibrate, measure_white, open_band, panel_reflectance
 from pipeline.radiometry.panel_flights import find_flight, split_flights

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Singles
-from pipeline.images.image_files import ImageFile
 
 
 @dataclass(frozen=True, slots=True)

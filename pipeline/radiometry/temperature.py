@@ -12,8 +12,8 @@ import numpy as np
 
 from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.engine.export_settings import TemperatureConfig
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import AnyArray, Singles
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_file
 from pipeline.readers.photos.dji_tags import UnusablePhotoError
 from pipeline.readers.photos.thermal_images import (

@@ -8,13 +8,12 @@ from dataclasses import dataclass, replace
 import cv2
 import numpy as np
 
-from pipeline.flight import Flight
+from pipeline.flight import Flight, ImageFile
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Floats, plain
 from pipeline.geometry.cameras import Camera
 from pipeline.images.fixed_pattern import shows_scene
-from pipeline.images.image_files import ImageFile
 
 
 @dataclass(frozen=True, slots=True)

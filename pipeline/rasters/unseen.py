@@ -16,11 +16,10 @@ from scipy import ndimage
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import InputError
 from pipeline.engine.work import Work
-from pipeline.flight import Flight
+from pipeline.flight import Flight, ImageFile
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from pipeline.images.cache import read_preview
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import to_full_pixels
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.grid import Grid

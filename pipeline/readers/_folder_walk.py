@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from enum import Enum, auto
 from pathlib import Path
 
-from pipeline.engine.run_folder import STATE_FOLDER
+from pipeline.engine.layout import STATE_FOLDER
 
 # Thumbnails, bins and snapshots whose names begin with no dot.
 _SYSTEM_NAMES = {

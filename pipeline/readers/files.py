@@ -20,6 +20,7 @@ from typing import Any, BinaryIO
 
 import yaml
 
+from pipeline.engine._texts import numbered
 from pipeline.engine.digests import common_folder
 from pipeline.engine.errors import InputError, ResourceError
 from pipeline.engine.extras import missing_package_error
@@ -94,11 +95,6 @@ def source_error(location: str, error: OSError) -> InputError | ResourceError:
     return ResourceError(
         "E-FILE-03", "an input cannot be read", where=location, found=found, hint="check the disk or network"
     )
-
-
-def numbered(name: str) -> tuple[str, str]:
-    """A key that sorts names by their numbers: 9 comes before 10."""
-    return re.sub(r"[0-9]+", lambda digits: digits[0].zfill(20), name), name
 
 
 def find_images(photos: str | Sequence[str]) -> list[str]:

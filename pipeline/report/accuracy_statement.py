@@ -13,8 +13,8 @@ from pipeline.engine._workflow_hints import WORKFLOW_FILE
 from pipeline.engine.assessment import assess
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.lengths import label_lengths
-from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.remarks import find_overruled
+from pipeline.engine.stage_records import replaced_inputs
 from pipeline.engine.terminal import FAILS_ACCEPT, MEETS_ACCEPT, align_columns, wrap_lines
 from pipeline.engine.verdict import Judgement, is_unusable, judge_run
 from pipeline.report._accuracy_table import AccuracyNote, Row, list_notes, needs_control, tabulate_accuracy

@@ -16,16 +16,14 @@ import shapely
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError
 from pipeline.engine.export_settings import Index
 from pipeline.engine.facts import require
-from pipeline.engine.manifests import PRODUCTS
-from pipeline.engine.run_folder import DENSE_DEPTH
+from pipeline.engine.layout import DENSE_DEPTH, PRODUCTS
 from pipeline.engine.verdict import is_unusable
 from pipeline.engine.work import Work
-from pipeline.flight import numpy_column, numpy_columns
+from pipeline.flight import ImageFile, numpy_column, numpy_columns
 from pipeline.geodesy.crs import local_output_transform
 from pipeline.geodesy.units import unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Singles
 from pipeline.images.cache import read_preview
-from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
 from pipeline.radiometry.bands import open_band
 from pipeline.radiometry.indices import spread_index_colours

@@ -20,7 +20,7 @@ from PIL import Image, WebPImagePlugin  # noqa: F401 - without it, Pillow import
 
 from pipeline.depth.estimation import NEAR_EPIPOLE, NEAR_TRIFOCAL_PLANE
 from pipeline.engine.errors import InputError
-from pipeline.engine.run_folder import DENSE_DEPTH
+from pipeline.engine.layout import DENSE_DEPTH
 from pipeline.engine.tables import read_table, table_errors
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geometry.arrays import Bools, Bytes, Floats

@@ -20,16 +20,16 @@ from pipeline.engine._acceptance import Acceptance
 from pipeline.engine._checkpoints import find_far_checkpoints, label_far_checkpoints
 from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.facts import PlacedBy, RunFacts, UnmappedPhoto
-from pipeline.engine.run_folder import DENSE_POINTS, RunFolder
+from pipeline.engine.layout import DENSE_POINTS, find_cache
 from pipeline.engine.tables import count_rows, open_dataset, parquet_files, read_table, table_errors
 from pipeline.engine.verdict import Judgement, judge_run
-from pipeline.flight import Flight, numpy_column, numpy_columns, selected_pairs
+from pipeline.flight import Flight, ImageFile, numpy_column, numpy_columns, selected_pairs
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import LOCAL_WORLD
 from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_datum
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import Floats, Ints
-from pipeline.images.image_files import ImageFile, image_files
+from pipeline.images.image_files import image_files
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.tiling import USUAL_TILE_M, choose_tile_size
 from pipeline.rasters.ortho.views import mapped_frames, sample_points
@@ -112,7 +112,7 @@ class RunData:
     @property
     def cache(self) -> Path:
         """The cache of the run, with the previews of its photos."""
-        return RunFolder(self.paths.get("images", self.paths["frames"]).parent).cache
+        return find_cache(self.paths.get("images", self.paths["frames"]).parent.absolute())
 
     @cached_property
     def points(self) -> PointDataset | None:

@@ -13,8 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from pipeline.classes.codes import PointClass
-from pipeline.classes.points import CLASS_COLUMNS, Classifier
+from pipeline.classes.codes import CLASS_COLUMNS, Classifier, PointClass
 from pipeline.evaluation.reference import build_tree
 from pipeline.exports.las import SCALE_M
 from pipeline.geodesy.units import extra_decimals, metres_per_unit, unit_symbols

@@ -26,14 +26,13 @@ from pipeline.depth.strips import measure_beside_share, measure_distances
 from pipeline.depth.tables import estimate_frames, survey_depths
 from pipeline.engine._datasets import map_to_dataset
 from pipeline.engine.facts import DepthFacts, MatchFacts, PairFacts, RefineFacts, require
-from pipeline.engine.run_folder import finished_file
 from pipeline.engine.tables import count_rows, parquet_files, write_table
 from pipeline.engine.work import Map, Work
-from pipeline.flight import Flight, frames_of_pairs, numpy_column, relative_poses_from_table
+from pipeline.engine.writing import finished_file
+from pipeline.flight import Flight, ImageFile, frames_of_pairs, numpy_column, relative_poses_from_table
 from pipeline.geometry.transfer import VirtualView
 from pipeline.images._recent_photos import RecentPhotos
 from pipeline.images.cache import WORKING_PX, ensure_working_copy
-from pipeline.images.image_files import ImageFile
 from pipeline.pairing import two_digits
 from pipeline.refinement.pair.refined_pair import FLIGHT
 

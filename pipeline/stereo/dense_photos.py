@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import cv2
 import numpy as np
 
-from pipeline.engine.run_folder import finished_file
+from pipeline.engine.writing import finished_file
 from pipeline.flight import Flight, select
 from pipeline.fusion.tile_fusion import grade_quality
 from pipeline.geodesy.crs import FrameTransform

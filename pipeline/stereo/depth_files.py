@@ -10,8 +10,8 @@ import rasterio
 from rasterio.errors import NotGeoreferencedWarning, RasterioError
 
 from pipeline.engine.errors import InputError
+from pipeline.engine.layout import DENSE_LOCAL, DENSE_SKY
 from pipeline.engine.library_warnings import ignore_warnings
-from pipeline.engine.run_folder import DENSE_LOCAL, DENSE_SKY
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Singles
 
 BANDS = ("depth_m", "sigma_depth_m")

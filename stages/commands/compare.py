@@ -16,9 +16,10 @@ from pipeline.engine.facts import HeightModel
 from pipeline.engine.lengths import check_unit
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.progress import say
-from pipeline.engine.run_folder import RunFolder, write_json
+from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import Judgement, join_judgements, result_fields, warn_of_verdict
 from pipeline.engine.versions import source_digest
+from pipeline.engine.writing import write_json
 from stages.commands.json_output import format_json
 from stages.commands.options import Strict
 from stages.runs.delivery import judge_delivery

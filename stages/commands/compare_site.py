@@ -9,9 +9,9 @@ from typing import Any
 from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.export_settings import ProductOptions
 from pipeline.engine.facts import require
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.layout import ORTHOPHOTO_FILE, PRODUCTS
 from pipeline.engine.progress import ProgressReporter, say
-from pipeline.engine.run_folder import ORTHOPHOTO_FILE, RunFolder
+from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.temporary_folders import safely_named
 from pipeline.engine.verdict import Judgement
 from pipeline.engine.work import Work

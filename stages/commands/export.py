@@ -14,8 +14,9 @@ import typer
 from pipeline.engine.errors import UsageError, run_checks
 from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import Product
+from pipeline.engine.layout import MANIFEST
 from pipeline.engine.machine import choose_jobs
-from pipeline.engine.run_folder import MANIFEST, RunFolder
+from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.storage import refuse_url
 from pipeline.engine.temporary_folders import temporary_folder
 from pipeline.engine.verdict import result_fields, warn_of_verdict

@@ -12,9 +12,10 @@ import shapely
 
 from pipeline.classes.class_map import ClassMap
 from pipeline.engine.export_settings import Product
-from pipeline.engine.manifests import MISSING, PRODUCTS
+from pipeline.engine.layout import ORTHOPHOTO_FILE, PRODUCTS
 from pipeline.engine.progress import say
-from pipeline.engine.run_folder import ORTHOPHOTO_FILE, RunFolder
+from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.stage_records import MISSING
 from pipeline.engine.verdict import Judgement
 from pipeline.engine.work import Work
 from pipeline.exports.files import Provenance, new_file
@@ -34,6 +35,7 @@ from stages.runs.surfaces import open_classes, open_surface
 class ExportJob:
     """A request with its points and its products, in the CRS that it asks for."""
 
+    run: RunFolder
     request: ExportRequest
     overwrite: bool
     provenance: Provenance
@@ -98,7 +100,7 @@ class ExportJob:
             provenance=self.provenance,
         ) as path:  # fmt: skip
             yield path
-            check_same_results(self.provenance.run)
+            check_same_results(self.run)
 
     def write(self, *arguments: object, **named: object) -> Any:
         """Calls the writer of the format."""

@@ -6,9 +6,9 @@ import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pipeline.classes.codes import PointClass
+from pipeline.classes.codes import Classifier, PointClass, leave_unclassified
 from pipeline.classes.footprints import load_footprints
-from pipeline.classes.points import Classifier, leave_unclassified, make_classifier, select_classes
+from pipeline.classes.points import make_classifier, select_classes
 from pipeline.engine.errors import EmptyResultError, quote
 from pipeline.engine.export_settings import Index, Product
 from pipeline.engine.progress import pluralize, say
@@ -62,7 +62,7 @@ def select_points(job: ExportJob) -> PointDataset:
 
 
 def _export_points(job: ExportJob) -> str:
-    points, run, wanted = select_points(job), job.provenance.run, job.request.classes
+    points, run, wanted = select_points(job), job.run, job.request.classes
     if not points.is_dense and has_dense_points(run.root):
         say("note: writing the sparse points; for the dense ones, add --product dense")
     classify: Classifier = leave_unclassified
@@ -194,7 +194,7 @@ def _export_contours(job: ExportJob) -> str:
 def _export_buildings(job: ExportJob) -> str:
     footprints = load_footprints(job.find_folder(Product.CLASSES), job.points.crs, job.area)
     if not job.is_from_dense(Product.CLASSES):
-        run = quote(job.provenance.run.root)
+        run = quote(job.run.root)
         say(f"note: footprints from sparse points are rough and incomplete. For better ones: epitransfer dense {run}")
     with job.new_file() as path:
         job.write(footprints, job.points.crs, path)
@@ -260,7 +260,7 @@ def _export_vari(job: ExportJob) -> str:
 
 
 def _export_tiles(job: ExportJob) -> str:
-    transform = load_transform(job.provenance.run, job.points)
+    transform = load_transform(job.run, job.points)
     with job.new_file() as path:
         orthophoto, summary = cut_mosaic(job, Product.ORTHOPHOTO)
         return f"{summary}; {job.write(orthophoto, transform, path, job.work)}"
@@ -271,7 +271,7 @@ def cut_mesh(job: ExportJob) -> MeshModel:
     from pipeline.meshes.clipping import clip_mesh  # noqa: PLC0415 - slow
     from pipeline.meshes.mesh_files import load_mesh  # noqa: PLC0415
 
-    run = job.provenance.run
+    run = job.run
     model = load_mesh(job.find_folder(Product.MESH), load_transform(run, job.points))
     if not model.depth_maps:
         say(f"note: the mesh has one height for each place. For more detail: epitransfer dense {quote(run.root)}")

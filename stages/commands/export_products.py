@@ -19,9 +19,9 @@ from pipeline.engine.errors import InputError, UsageError, quote
 from pipeline.engine.executors import DaskExecutor, Executor
 from pipeline.engine.export_settings import Product, SurfaceCut, find_surface_cut
 from pipeline.engine.lengths import label_lengths
-from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import ProgressReporter, pluralize, say
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.stage_records import replaced_inputs
 from pipeline.engine.tables import read_table
 from pipeline.engine.tasks import Job, Scheduler
 from pipeline.engine.temporary_folders import safely_named
@@ -236,7 +236,8 @@ class Exporter:
         with self._scratch(request) as scratch:
             work = Work(self._executor, ProgressReporter(run=self._folder.root), scratch)
             if opened := self._open_map(request):
-                summary = self._write_map(ExportJob(request, overwrite, provenance, verdict, *opened, products, work))
+                job = ExportJob(self._folder, request, overwrite, provenance, verdict, *opened, products, work)
+                summary = self._write_map(job)
             else:
                 others = {Product.CAMERA: self._camera, Product.VOLUMES: self._volumes, Product.DEPTHS: self._depths}
                 summary = others.get(request.product, self._model)(request, provenance, verdict, overwrite=overwrite)

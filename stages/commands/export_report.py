@@ -12,10 +12,10 @@ import shapely
 
 from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.export_settings import Product
+from pipeline.engine.layout import ORTHOPHOTO_FILE, PRODUCTS
 from pipeline.engine.lineage import find_outdated
-from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import pluralize, say
-from pipeline.engine.run_folder import ORTHOPHOTO_FILE, RunFolder
+from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import configuration_key_parts
 from pipeline.exports.files import new_file
 from pipeline.measuring.areas import Area, place_outlines
@@ -67,7 +67,7 @@ def export_pdf(job: ExportJob) -> str:
     ) as path:
         printed = PrintedReport.compose(run, options, job.verdict)
         pages = printed.write(path)
-        check_same_results(job.provenance.run)
+        check_same_results(job.run)
     measured = sum(isinstance(one, Volume) for one in options.volumes)
     volumes = f", with {pluralize(measured, 'volume')}" if measured else ""
     return f"report of {pluralize(pages, 'page')}{volumes}; {printed.overview.gaps}".rstrip(".; ")
@@ -75,7 +75,7 @@ def export_pdf(job: ExportJob) -> str:
 
 def load_shown_run(job: ExportJob) -> tuple[RunData, PdfOptions]:
     """As `load_report`, with the products of an export. Without an orthophoto, the maps have a preview."""
-    run, options = load_report(job.provenance.run, job.points, job.request.area)
+    run, options = load_report(job.run, job.points, job.request.area)
     records = {name: record for name, record in run.records.items() if name not in PRODUCTS}
     records["surface"] = job.open_run(Product.SURFACE).manifest["stages"]["surface"]
     orthophoto = None

@@ -20,7 +20,7 @@ from pipeline.engine.stage import Context
 from pipeline.exports.files import Destination, new_folder
 from pipeline.exports.gltf import write_gltf
 from pipeline.exports.index_maps import has_colours, write_vari
-from pipeline.images.image_files import ImageFile
+from pipeline.flight import ImageFile
 from pipeline.measuring.areas import clip_contours, clip_terrain
 from pipeline.radiometry.bands import open_band
 from pipeline.radiometry.indices import INDEX_COLOURS, VARI_COLOURS
@@ -63,7 +63,7 @@ def export_web_map(job: ExportJob, map_key: str) -> str:
             # If the tiles could not be read, the next export tries again.
             site["map_key"] = whole_key if "distance" in site["cloud"]["columns"] else map_key
         gaps = write_pages(run, options, site, folder, job.work, job.verdict)
-        check_same_results(job.provenance.run)
+        check_same_results(job.run)
     shown = ", ".join(list_contents(site, run))
     return f"open index.html, or send the whole folder. It shows: {shown}; {site['orthophoto']}; {gaps}".rstrip(".; ")
 
@@ -109,7 +109,7 @@ def _write_data(job: ExportJob, run: RunData, folder: Path) -> Entry:
         model = job.work.scratch / "model.glb"
     points = select_points(job)
     products = WebProducts(
-        points, surface, load_scale_errors(job.provenance.run, points), orthophoto, values, contours, model,
+        points, surface, load_scale_errors(job.run, points), orthophoto, values, contours, model,
         classes, other_contours, _place_photos(job) if job.request.with_photos else (), _load_cloud(job, run, classes),
     )  # fmt: skip
     return write_flight(products, folder, job.work, job.verdict) | {"orthophoto": summary}
@@ -132,12 +132,12 @@ def _trace_other_contours(job: ExportJob, *, in_feet: bool) -> Contours | None:
 
 
 def _place_photos(job: ExportJob) -> list[PlacedPhoto]:
-    run = job.provenance.run
+    run = job.run
     return list(place_photos(load_mapped_photos(run), load_transform(run, job.points)))
 
 
 def _load_cloud(job: ExportJob, run: RunData, classes: ClassMap | None) -> CloudSource:
-    folder = job.provenance.run
+    folder = job.run
     flight = require(load_posed_photos(folder))
     photos = zip(flight.refined_poses, place_photos(flight, load_transform(folder, job.points)), strict=True)
     lidar = None
@@ -149,7 +149,7 @@ def _load_cloud(job: ExportJob, run: RunData, classes: ClassMap | None) -> Cloud
 
 def _find_lidar_settings(job: ExportJob, run: RunData) -> ScoreConfig | None:
     """None unless the run has a score against LiDAR that is up to date."""
-    config: ScoreConfig | None = stored_configuration(job.provenance.run).sections.get("score")
+    config: ScoreConfig | None = stored_configuration(job.run).sections.get("score")
     return config if config and config.depth_images is None and "score" in run.records else None
 
 
@@ -158,7 +158,7 @@ def _load_lidar(job: ExportJob, run: RunData) -> LidarDistances | None:
     # Without a scored depth, the map and the reference may have different zeros.
     if not (config := _find_lidar_settings(job, run)) or not run.recorded.score.matches_with_reference:
         return None
-    folder = job.provenance.run
+    folder = job.run
     configuration = stored_configuration(folder)
     (scratch := job.work.scratch / "lidar").mkdir()
     # The score has said what there is to say about the tiles.

@@ -23,8 +23,8 @@ from pipeline.engine.config import (
     parse_overrides,
 )
 from pipeline.engine.errors import EpiTransferError, UnusableMapError, UsageError, quote
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.machine import choose_jobs
-from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.terminal import BRIEF_PIPES, VERBOSE, is_brief, show

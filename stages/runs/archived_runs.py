@@ -9,7 +9,7 @@ from typing import Any
 
 from pipeline.engine.config import Configuration
 from pipeline.engine.errors import InputError, UsageError, quote
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
 from pipeline.readers.files import is_url

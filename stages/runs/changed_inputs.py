@@ -13,10 +13,10 @@ from typing import Any
 from pipeline.engine.config import Configuration, is_path_field, resolve_configuration
 from pipeline.engine.flight_label import MAP_STAGES
 from pipeline.engine.lineage import FOR_LATER_STAGES, names_same_files
-from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import IGNORED_KEYS, digest_sources
 from pipeline.engine.stage import StageConfig
+from pipeline.engine.stage_records import replaced_inputs
 from stages.runs.earlier_settings import translate_settings
 from stages.runs.registry import CONFIG_MODELS, STAGES
 

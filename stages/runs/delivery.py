@@ -13,9 +13,9 @@ from pipeline.engine.config import Configuration
 from pipeline.engine.errors import EpiTransferError, OutOfDateError, UnusableMapError, quote
 from pipeline.engine.export_settings import SurfaceCut
 from pipeline.engine.facts import RunFacts
-from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import list_first
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.stage_records import replaced_inputs
 from pipeline.engine.verdict import Judgement, Verdict, is_unusable
 from stages.runs.changed_inputs import list_changed_inputs
 from stages.runs.workflow import find_configuration

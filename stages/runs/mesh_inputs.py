@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pipeline.engine.errors import InputError, quote
 from pipeline.engine.facts import require
-from pipeline.engine.run_folder import DENSE_DEPTH, RunFolder
+from pipeline.engine.layout import DENSE_DEPTH
+from pipeline.engine.run_folder import RunFolder
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.meshes.model import MeshInputs
 from pipeline.points.geoparquet import PointDataset

@@ -23,12 +23,13 @@ from pipeline.engine.executors import (
     local_executor,
 )
 from pipeline.engine.export_settings import OWN_PRODUCT, Product, ProductOptions
+from pipeline.engine.layout import PRODUCTS, STATE_FOLDER
 from pipeline.engine.lineage import find_outdated
-from pipeline.engine.manifests import MISSING, PRODUCTS
 from pipeline.engine.progress import ProgressReporter
-from pipeline.engine.run_folder import STATE_FOLDER, RunFolder
+from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import predict_key, run_stage, stage_state
 from pipeline.engine.stage import Stage
+from pipeline.engine.stage_records import MISSING
 from pipeline.engine.tasks import Job, Scheduler, Task
 from pipeline.engine.temporary_folders import temporary_folder
 from pipeline.engine.temporary_run import TemporaryRun

@@ -12,7 +12,7 @@ from pipeline.engine._accept_limits import AcceptConfig
 from pipeline.engine.config import Configuration, resolve_configuration
 from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import ExportConfig, Product, ProductOptions, TemperatureConfig
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.stage import Stage
 from stages.runs import settings
 

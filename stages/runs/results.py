@@ -15,11 +15,12 @@ from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import InputError, MissingInformationError, OutOfDateError, UsageError, quote
 from pipeline.engine.flight_label import MAP_STAGES, FlightLabel, label_flight
+from pipeline.engine.layout import DENSE_POINTS
 from pipeline.engine.lineage import list_changes, outdated_error, update_command
-from pipeline.engine.manifests import digest_facts
 from pipeline.engine.progress import say
-from pipeline.engine.run_folder import DENSE_POINTS, RunFolder
+from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import damaged_table_error
+from pipeline.engine.stage_records import digest_facts
 from pipeline.engine.verdict import Judgement
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import convert_points

@@ -10,8 +10,9 @@ import numpy as np
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.facts import ScoreFacts
-from pipeline.engine.manifests import MISSING, PRODUCTS, Records
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.stage_records import MISSING, Records
 from pipeline.engine.tables import read_table
 from pipeline.geodesy.enu import SEMI_MAJOR_M
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, TAKEOFF

@@ -21,7 +21,7 @@ from pipeline.engine.facts import (
     ScoreFacts,
     TileState,
 )
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.stage import Context
 from pipeline.evaluation.checkpoints import ReferenceShift, control_metrics, fit_reference_shift
 from pipeline.evaluation.cloud_comparison import CloudScoring, FusedPointIndex, return_covariance

@@ -14,9 +14,9 @@ from pyproj import CRS
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.export_settings import ProductOptions, SurfaceCut
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.layout import DENSE_DEPTH, PRODUCTS
 from pipeline.engine.progress import send_messages
-from pipeline.engine.run_folder import DENSE_DEPTH, RunFolder
+from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import count_rows, read_table
 from pipeline.engine.work import Work
 from pipeline.flight import Flight

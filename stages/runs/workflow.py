@@ -22,7 +22,7 @@ from pipeline.engine.errors import EpiTransferError, TooManyFailuresError, Usage
 from pipeline.engine.estimates import Workload
 from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import TemperatureConfig
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import StageState, read_setting_parts, stage_state

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from pipeline.engine.manifests import Records
+from pipeline.engine.stage_records import Records
 from stages.runs.run_traits import RunTraits
 
 EXPORT = "export"

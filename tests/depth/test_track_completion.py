@@ -13,12 +13,11 @@ from pipeline.depth._photo_depths import DepthInputs
 from pipeline.depth.estimation import FAR_UNCONFIRMED, DepthLimits
 from pipeline.depth.tables import estimate_frames
 from pipeline.engine.tables import write_table
-from pipeline.flight import Flight, FramePair
+from pipeline.flight import Flight, FramePair, ImageFile
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.matches import Matches, SeenLens
 from pipeline.geometry.poses import MeasuredPose, PoseCovariances, PoseSigmas, relative_pose
 from pipeline.geometry.transfer import VirtualView
-from pipeline.images.image_files import ImageFile
 from pipeline.matching.pair_matching import matches_table
 
 CAMERA = Camera("pinhole", 400, 300, 400.0, 400.0, 199.5, 149.5)

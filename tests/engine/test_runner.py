@@ -14,9 +14,10 @@ import pytest
 from pipeline.engine.errors import EmptyResultError, InputError, ResourceError, UsageError
 from pipeline.engine.executors import Executor, ProcessExecutor, SerialExecutor
 from pipeline.engine.progress import ProgressReporter, count_item, run_counted
-from pipeline.engine.run_folder import RunFolder, write_json
+from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import run_stage, stage_state
 from pipeline.engine.stage import Context, Stage, StageConfig
+from pipeline.engine.writing import write_json
 from tests.support.toy_stages import (
     MAKE,
     USE,

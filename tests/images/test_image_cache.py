@@ -6,8 +6,8 @@ import cv2
 import numpy as np
 import pytest
 
+from pipeline.flight import ImageFile
 from pipeline.images.cache import read_preview, read_working_copy, remove_working_copies, store_copies
-from pipeline.images.image_files import ImageFile
 
 
 def write_photo(folder, width=3400, height=400, suffix=".jpg"):

@@ -10,8 +10,8 @@ import pytest
 
 from pipeline.engine import digests
 from pipeline.engine.errors import InputError
+from pipeline.flight import ImageFile
 from pipeline.images._recent_photos import RecentPhotos
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import check_photo, read_file
 
 

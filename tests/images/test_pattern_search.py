@@ -9,10 +9,10 @@ import cv2
 import numpy as np
 import pytest
 
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bools, Bytes, Floats
 from pipeline.images import pattern_search as search
 from pipeline.images.fixed_pattern import FixedPattern, extract_detail, remove_pattern, shows_scene
-from pipeline.images.image_files import ImageFile
 from tests.support.scenes.fixed_content import ground, paint_obstacles, sensor_pattern
 
 SHAPE, COUNT = (240, 320), 16

@@ -18,8 +18,8 @@ from scipy.spatial import cKDTree
 
 from pipeline.engine.digests import digest_bytes
 from pipeline.engine.errors import InputError
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bytes, Floats
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_colour, read_grey, shrunk_size, to_full_pixels
 from pipeline.matching import features as module
 from pipeline.matching.features import (

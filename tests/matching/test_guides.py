@@ -6,9 +6,8 @@ import numpy as np
 import pytest
 from scipy.spatial.transform import Rotation
 
-from pipeline.flight import FirstPose, Flight, FramePair
+from pipeline.flight import FirstPose, Flight, FramePair, ImageFile
 from pipeline.geometry.poses import MeasuredPose
-from pipeline.images.image_files import ImageFile
 from pipeline.matching.guides import guide_pairs
 from pipeline.matching.tracker import Tracker
 from stages.commands.app import run as command_line

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from pipeline.engine.work import Work
-from pipeline.images.image_files import ImageFile
+from pipeline.flight import ImageFile
 from pipeline.matching._matching_size import choose_matching_sizes
 from pipeline.matching.guides import GuidedPair
 from pipeline.matching.pair_matching import PosedImage

@@ -14,10 +14,10 @@ from PIL import Image
 
 from pipeline.engine.digests import digest_bytes
 from pipeline.engine.work import Work
-from pipeline.flight import Flight
+from pipeline.flight import Flight, ImageFile
 from pipeline.geometry.arrays import Bools, Bytes, Floats
 from pipeline.georeferencing._logged_flight import Frame, LoggedFlight
-from pipeline.images.image_files import ImageFile, image_files
+from pipeline.images.image_files import image_files
 from pipeline.orientation.fixed_content import find_fixed_patterns
 from pipeline.stereo.dense_photos import DenseJob
 from pipeline.stereo.sweep import search_depths

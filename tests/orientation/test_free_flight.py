@@ -10,11 +10,10 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.work import Work
-from pipeline.flight import FirstPose, Flight
+from pipeline.flight import FirstPose, Flight, ImageFile
 from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.geometry.poses import CameraPose, MeasuredPose
 from pipeline.georeferencing._logged_flight import Frame, LoggedFlight
-from pipeline.images.image_files import ImageFile
 from pipeline.orientation._hover import check_baseline
 from pipeline.orientation._lens_changes import apply_lens_changes
 from pipeline.orientation._starts import _keeps_positions

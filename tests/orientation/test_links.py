@@ -5,10 +5,10 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from pipeline.flight import ImageFile
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import enu_from_cam
-from pipeline.images.image_files import ImageFile
 from pipeline.matching.features import Features
 from pipeline.orientation import links
 from pipeline.orientation.links import (

@@ -7,9 +7,8 @@ import pytest
 from scipy.spatial.transform import Rotation
 
 from pipeline.engine.work import Work
-from pipeline.flight import Flight
+from pipeline.flight import Flight, ImageFile
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
-from pipeline.images.image_files import ImageFile
 from pipeline.orientation.links import fit_link
 from pipeline.orientation.log_checks import judge_log, warn_of_accurate_poses
 from pipeline.orientation.log_fit import find_explained_links

@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 
 from pipeline.engine.work import Work
+from pipeline.flight import ImageFile
 from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.geometry.poses import CameraPose
 from pipeline.georeferencing._logged_flight import Frame, LoggedFlight
-from pipeline.images.image_files import ImageFile
 from pipeline.orientation import model_adjustment
 from pipeline.orientation._lens_revision import reconstruct, revise_lenses
 from pipeline.orientation.lens_checks import KnownScale

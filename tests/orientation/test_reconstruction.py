@@ -6,11 +6,10 @@ import numpy as np
 import pytest
 
 from pipeline.engine.work import Work
-from pipeline.flight import FirstPose, Flight
+from pipeline.flight import FirstPose, Flight, ImageFile
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose, MeasuredPose
 from pipeline.geometry.rotations import enu_from_cam
-from pipeline.images.image_files import ImageFile
 from pipeline.matching.features import Features
 from pipeline.orientation.guided_matching import GuidedPair, match_guided
 from pipeline.orientation.links import LinkedPhoto, link_by_poses

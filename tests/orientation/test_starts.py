@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from pipeline.engine.work import Work
-from pipeline.images.image_files import ImageFile
+from pipeline.flight import ImageFile
 from pipeline.orientation import _starts
 from pipeline.orientation.options import ALL_RULES
 from pipeline.orientation.reconstruction import Reconstruction

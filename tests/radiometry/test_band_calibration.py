@@ -20,8 +20,8 @@ from PIL import Image
 from pipeline.engine.errors import InputError
 from pipeline.engine.facts import IngestFacts
 from pipeline.engine.work import Work
+from pipeline.flight import ImageFile
 from pipeline.georeferencing.photo_sets import select_best_bands
-from pipeline.images.image_files import ImageFile
 from pipeline.radiometry.bands import calibrate, open_band, read_signal, scale_bands
 from pipeline.radiometry.panels import find_panels, measure_panel
 from pipeline.readers.photos.band_tags import Scale, read_band_tags

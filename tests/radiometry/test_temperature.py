@@ -12,7 +12,7 @@ import rasterio
 
 from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.engine.export_settings import TemperatureConfig
-from pipeline.images.image_files import ImageFile
+from pipeline.flight import ImageFile
 from pipeline.radiometry.temperature import doubt_unit, read_celsius
 from tests.support.files import tiff_stacks as tiff
 from tests.support.files.photo_files import exif_block, vendor_packet

@@ -13,8 +13,8 @@ import pytest
 import rasterio
 from PIL import Image
 
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import AnyArray, Floats
-from pipeline.images.image_files import ImageFile
 from pipeline.readers.photos.image_decoding import decode_bands, decode_image
 from pipeline.readers.photos.photo_records import read_photo
 from tests.support.files import tiff_stacks as tiff

@@ -17,8 +17,8 @@ from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.work import Work
 from pipeline.exports.temperature_map import write_temperature
+from pipeline.flight import ImageFile
 from pipeline.geometry.cameras import Camera
-from pipeline.images.image_files import ImageFile
 from pipeline.rasters.surface import Surface
 from tests.support.files.photo_files import exif_block
 from tests.support.files.thermal_files import flir_counts, flir_jpeg, picture_of

@@ -7,7 +7,7 @@ import shutil
 import pytest
 from PIL import Image
 
-from pipeline.engine.manifests import digest_facts
+from pipeline.engine.stage_records import digest_facts
 from pipeline.readers.unused_files import Reason, list_unused_files
 from tests.support.flights import epitransfer
 from tests.support.ingesting import flight, ingest

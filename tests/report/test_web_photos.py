@@ -14,9 +14,9 @@ from PIL.ExifTags import Base
 from scipy.ndimage import maximum_filter, minimum_filter
 
 from pipeline.engine.work import Work
+from pipeline.flight import ImageFile
 from pipeline.geometry.cameras import Camera
 from pipeline.images.fixed_pattern import add_obstacles
-from pipeline.images.image_files import ImageFile
 from pipeline.rasters.area_masks import SurfaceBounds, mask_area
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.placed_photos import PlacedPhoto

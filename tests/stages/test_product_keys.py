@@ -15,7 +15,7 @@ import shapely
 from pyproj import CRS, Geod
 
 from pipeline.engine.digests import digest_json
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
 from pipeline.exports.seamlines import write_seamlines_dxf
 from stages.runs.registry import STAGES

@@ -24,7 +24,8 @@ from pipeline.engine.facts._records import Facts, Json
 from pipeline.engine.facts._refine import RefineFacts
 from pipeline.engine.facts._report import ReportFacts
 from pipeline.engine.facts._score import SCORE_WITH_DRAWS, ScoreFacts, SensitivityFacts, drop_draws
-from pipeline.engine.manifests import PRODUCTS, replaced_inputs
+from pipeline.engine.layout import PRODUCTS
+from pipeline.engine.stage_records import replaced_inputs
 
 _MEASURED_ERRORS = (
     "heights", "within_2_sigma", "registration", "checkpoints", "scored_share", "height_zero", "height_gap_cause",

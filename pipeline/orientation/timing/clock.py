@@ -7,10 +7,10 @@ from functools import partial
 import numpy as np
 
 from pipeline.engine.work import Work
+from pipeline.flight import ImageFile
 from pipeline.geometry.poses import CameraPose
 from pipeline.georeferencing._clock_tests import PairRays
 from pipeline.georeferencing.camera_clock import PhotoTimes
-from pipeline.images.image_files import ImageFile
 from pipeline.orientation.links import SMALL_FEATURES, LinkedPhoto, link_photos
 from pipeline.orientation.options import OrientationOptions
 from pipeline.readers.remote_copies import find_copy

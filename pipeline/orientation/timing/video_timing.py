@@ -16,13 +16,13 @@ import numpy as np
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.work import Work
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import vector_from_rotation
 from pipeline.georeferencing._track_offset import OFFSET_MARGIN, choose_offset
 from pipeline.georeferencing.camera_pose import LoggedTrack
 from pipeline.georeferencing.log_sources import LogSource
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import stretch_contrast
 from pipeline.orientation.links import Link, LinkedPhoto, link_row, unit_vectors
 from pipeline.orientation.options import ALL_RULES, OrientationOptions

@@ -18,9 +18,8 @@ import numpy as np
 from pipeline.engine.errors import InputError
 from pipeline.engine.progress import pluralize, say
 from pipeline.engine.work import Work
-from pipeline.flight import Flight
+from pipeline.flight import Flight, ImageFile
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Singles
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_bands, read_bands_with_tags, read_reduced
 from pipeline.radiometry.photo_values import PhotoValues
 from pipeline.rasters.ortho.drape import halve_values

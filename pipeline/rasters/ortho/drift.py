@@ -19,9 +19,9 @@ from dataclasses import dataclass, field, replace
 import cv2
 import numpy as np
 
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Floats, Ints, Singles
 from pipeline.geometry.robust_fit import find_median
-from pipeline.images.image_files import ImageFile
 from pipeline.radiometry.balance import WIDE, Balance, Observations, solve_balance
 from pipeline.rasters.ortho.exposure import find_seen_cells, list_observations
 from pipeline.rasters.ortho.views import CoarseSite

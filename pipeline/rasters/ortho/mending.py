@@ -11,9 +11,9 @@ import shapely
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.progress import say
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.geometry.robust_fit import fit_most, huber
-from pipeline.images.image_files import ImageFile
 from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import gap_distance

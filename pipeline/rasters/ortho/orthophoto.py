@@ -23,11 +23,10 @@ from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import pluralize, say
 from pipeline.engine.verdict import Judgement
 from pipeline.engine.work import Work, load_part, save_part
-from pipeline.flight import Flight
+from pipeline.flight import Flight, ImageFile
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geometry.arrays import Singles
 from pipeline.images.cache import read_preview
-from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
 from pipeline.radiometry.photo_values import PhotoValues
 from pipeline.rasters.clipping import cells_inside, clip_tile, clip_tiles, crop_grid, require_values, touches

@@ -14,9 +14,9 @@ import cv2
 import numpy as np
 import scipy
 
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import AnyArray, Floats, Singles
 from pipeline.geometry.cameras import Camera, LensSigmas, adjust_camera
-from pipeline.images.image_files import ImageFile
 from pipeline.rasters.grid import Relief
 from pipeline.rasters.ortho.drape import halve_values
 from pipeline.rasters.ortho.views import GroundView

@@ -14,9 +14,9 @@ from pipeline.engine.export_settings import Index
 from pipeline.engine.facts import PanelReading
 from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Singles
 from pipeline.geometry.cameras import Camera
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_grey
 from pipeline.radiometry.bands import (
     COMMON_SCALES,

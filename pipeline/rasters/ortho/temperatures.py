@@ -14,9 +14,9 @@ from pipeline.engine.errors import EpiTransferError, InputError, MissingInformat
 from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import AnyArray, Singles
 from pipeline.geometry.cameras import Camera
-from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_file, read_reduced
 from pipeline.radiometry.photo_values import PhotoValues
 from pipeline.radiometry.temperature import (

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from pipeline.geometry._motion import LEAST_SPEED_M_S
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import MeasuredPose
-from pipeline.georeferencing._track_offset import LEAST_SPEED_M_S
 from pipeline.refinement.flight.systematic_errors import SystematicErrors
 
 

@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from pipeline.engine.errors import EpiTransferError
+from pipeline.engine.layout import STATE_FOLDER
 from pipeline.engine.progress import pluralize
-from pipeline.engine.run_folder import STATE_FOLDER
 from pipeline.readers.files import IMAGE_SUFFIXES, ImageNames, find_files
 from pipeline.readers.text.control_points import GcpImagePoint
 from stages.commands._season.card_photos import CardPhoto, read_card_photos

@@ -17,7 +17,7 @@ from subprocess import CompletedProcess
 
 import pytest
 
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.layout import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
 from tests.support import fuzzing
 from tests.support.flights import BuildOnce, epitransfer, leftovers, outputs

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from pipeline.engine.manifests import MISSING
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.stage_records import MISSING
 from tests.support import fuzzing
 from tests.support.flights import BuildOnce, epitransfer, leftovers, outputs, tree
 from tests.support.interruptions import Killed, killed_at

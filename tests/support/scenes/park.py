@@ -12,9 +12,9 @@ import numpy as np
 import rasterio
 from scipy.spatial.transform import Rotation
 
+from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
-from pipeline.images.image_files import ImageFile
 from pipeline.rasters.placed_photos import PlacedPhoto
 from pipeline.rasters.unseen import DepthMap
 from pipeline.stereo.depth_files import write_depth_map

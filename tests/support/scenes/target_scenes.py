@@ -12,12 +12,12 @@ import cv2
 import numpy as np
 from pyproj import CRS, Transformer
 
+from pipeline.flight import ImageFile
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Bytes, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import enu_from_cam, rotation_from_vector
-from pipeline.images.image_files import ImageFile
 from pipeline.marking.ground_views import MappedGround, PosedPhoto
 from pipeline.marking.survey_marks import MarkedSurvey, MarkState, PosedMap
 from pipeline.readers.files import ImageNames

@@ -13,13 +13,12 @@ import numpy as np
 import rasterio
 
 from pipeline.engine.work import Work
-from pipeline.flight import Flight
+from pipeline.flight import Flight, ImageFile
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.enu import IdentityTransform
 from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
-from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.ortho.orthophoto import write_orthophoto
 from tests.support.files.point_files import synthetic_columns, write_points

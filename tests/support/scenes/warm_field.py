@@ -13,9 +13,9 @@ import rasterio
 from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.work import Work
 from pipeline.exports.temperature_map import write_temperature
+from pipeline.flight import ImageFile
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
-from pipeline.images.image_files import ImageFile
 from pipeline.rasters.surface import Surface
 from tests.support.files.thermal_files import flir_counts, flir_jpeg
 from tests.support.scenes.town_photos import FLYING_M, LOCAL, build_town

@@ -2,11 +2,12 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-JOBS ?= $(shell $(BIN)/python -c 'from pipeline.engine.machine import default_jobs; print(default_jobs())' 2>/dev/null || echo 1)
+JOBS ?= $(shell $(BIN)/python -c 'from epitransfer.pipeline.core.workers.machine import default_jobs; print(default_jobs())' 2>/dev/null || echo 1)
 CORE := $(VENV)/.core
 WEBMAP := $(VENV)/.webmap
 QUICK := $(VENV)/.quick
 READY := $(VENV)/.ready
+LINKED := $(VENV)/linked
 PINS := --constraint constraints.txt
 CHECKS = $(BIN)/python -m tests.support.ci --jobs $(JOBS)
 PYTEST = -m pytest -n $(JOBS) --dist worksteal
@@ -14,7 +15,7 @@ REPLAYED := weedon h20t chia lewis sheffield seneca swindale kitti brighton rive
 	solar tower lund halt monstree kitchen berlin campus fields climb
 SLOW := slow or real
 HEAVY := costly or large
-COMPILE = $(BIN)/python -c 'from stages.commands import workers; workers.compile_all()'
+COMPILE = $(BIN)/python -c 'from epitransfer.stages.commands import workers; workers.compile_all()'
 # File names go to the shell through the environment. So they may contain spaces, quotes and $.
 override WORKFLOW := $(value WORKFLOW)
 override OUT := $(value OUT)
@@ -78,11 +79,11 @@ help:
 
 # Installs dependencies again only when these files change. The other sources are used in place.
 # The core is enough to process photos, and the quick tests need no large package; everything else needs all.
-INSTALLED := pyproject.toml constraints.txt workflows/season.mk $(wildcard stages/epitransfer/*.py)
+INSTALLED := pyproject.toml constraints.txt
 $(CORE): $(INSTALLED)
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet $(PINS) --editable .
-	$(BIN)/python -m compileall -q pipeline schemas stages
+	$(BIN)/python -m compileall -q src pipeline schemas stages
 	touch $@
 
 $(WEBMAP): $(CORE)
@@ -189,10 +190,15 @@ lint-style: $(READY)
 	$(BIN)/ruff check .
 lint-format: $(READY)
 	$(BIN)/ruff format --check .
-lint-types: $(READY)
+lint-types: $(READY) $(LINKED)
 	$(BIN)/mypy
-lint-imports: $(READY)
-	$(BIN)/lint-imports
+lint-imports: $(READY) $(LINKED)
+	PYTHONPATH=$(LINKED) $(BIN)/lint-imports
+
+# Both tools read the package as a wheel has it.
+$(LINKED): | $(CORE)
+	mkdir -p $@/epitransfer
+	cd $@/epitransfer && ln -s ../../../src/epitransfer/*.* ../../../pipeline ../../../stages ../../../schemas .
 
 # Takes some minutes. Networks need weights (`epitransfer models fetch`).
 bench: $(READY) example/workflow.toml

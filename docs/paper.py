@@ -16,19 +16,24 @@ import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 
-import epitransfer
 from PIL import Image
 
+import epitransfer
 from docs.results import table
-from pipeline.engine.run_folder import RunFolder
-from pipeline.evaluation.baseline_models import BASELINES, find_model_folder
-from pipeline.matching.networks.weights import find_matcher_weights
-from pipeline.report.error_figures import sensitivity_figures
-from pipeline.report.figures import DEPTH_COLORMAP, DIVERGING_COLORMAP, Figure
-from pipeline.report.photo_figures import degeneracy_figures, draw_masked, find_epipole, overlay_rows
-from pipeline.report.run_data import RunData
-from pipeline.simulation.site import COMPOUND_CRS, UNDULATION_M
-from stages.runs.registry import STAGES
+from epitransfer.pipeline.example.site import COMPOUND_CRS, UNDULATION_M
+from epitransfer.pipeline.match.networks.weights import find_matcher_weights
+from epitransfer.pipeline.products.report.error_figures import sensitivity_figures
+from epitransfer.pipeline.products.report.figures import DEPTH_COLORMAP, DIVERGING_COLORMAP, Figure
+from epitransfer.pipeline.products.report.photo_figures import (
+    degeneracy_figures,
+    draw_masked,
+    find_epipole,
+    overlay_rows,
+)
+from epitransfer.pipeline.products.report.run_data import RunData
+from epitransfer.pipeline.score.baseline_models import BASELINES, find_model_folder
+from epitransfer.stages.engine.registry import STAGES
+from epitransfer.stages.engine.run_folder import RunFolder
 
 try:
     from matplotlib.axes import Axes

@@ -17,7 +17,7 @@ from matplotlib.colorbar import Colorbar
 from matplotlib.colors import LogNorm, Normalize
 from PIL import Image
 
-from pipeline.simulation.flight import FORWARD
+from epitransfer.pipeline.example.flight import FORWARD
 from tests.support.truth.flight_truth import FlightTruth
 
 _MATCHES = 150

@@ -12,10 +12,10 @@ from contextlib import redirect_stdout
 from io import StringIO
 from pathlib import Path
 
-from pipeline.engine import limits
-from schemas import TABLES
-from stages.commands.app import _OS_ERRORS, COMMANDS, run
-from stages.commands.schema import config
+from epitransfer.pipeline.core import limits
+from epitransfer.schemas import TABLES
+from epitransfer.stages.commands.app import _OS_ERRORS, COMMANDS, run
+from epitransfer.stages.commands.schema import config
 
 PROJECT = Path(__file__).resolve().parents[1]
 # An option that so many commands have is explained once.

@@ -1,1 +1,1 @@
-"""The library the stages are made of, one kind of data in each room. Never imports stages."""
+"""The library: one folder for each stage, above what they share and below the products. Never imports stages."""

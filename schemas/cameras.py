@@ -2,7 +2,7 @@
 
 import pyarrow as pa
 
-from schemas._columns import Column, TableSchema, count, float64, text
+from epitransfer.schemas.columns import Column, TableSchema, count, float64, text
 
 _COLUMNS = (
     text("camera_id", "Name of the camera, unique in the run."),

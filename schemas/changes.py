@@ -1,7 +1,7 @@
 """The points of a second flight, with the change of the surface since the first; written by `epitransfer compare`."""
 
-from schemas._columns import Column, TableSchema, flag, float32, float64
-from schemas.points import BBOX, GEOMETRY, POINTS
+from epitransfer.schemas.columns import Column, TableSchema, flag, float32, float64
+from epitransfer.schemas.points import BBOX, GEOMETRY, POINTS
 
 CHANGES = TableSchema(
     "changes",

@@ -1,6 +1,6 @@
 """One row per clock, with its offset to UTC."""
 
-from schemas._columns import TableSchema, count, float64, text
+from epitransfer.schemas.columns import TableSchema, count, float64, text
 
 CLOCKS = TableSchema(
     "clocks",

@@ -1,6 +1,6 @@
 """One row per flight line, injected error and method: what the error does to the depths."""
 
-from schemas._columns import TableSchema, count, flag, float64, text
+from epitransfer.schemas.columns import TableSchema, count, flag, float64, text
 
 CURVES = TableSchema(
     "curves",

@@ -2,7 +2,7 @@
 
 import pyarrow as pa
 
-from schemas._columns import Column, TableSchema, flag, float32, float64, text
+from epitransfer.schemas.columns import Column, TableSchema, flag, float32, float64, text
 
 DEPTHS = TableSchema(
     "depths",

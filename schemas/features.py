@@ -1,6 +1,6 @@
 """The tracks of a flight: one row per matched pixel of a ref frame."""
 
-from schemas._columns import TableSchema, count, float64, text
+from epitransfer.schemas.columns import TableSchema, count, float64, text
 
 FEATURES = TableSchema(
     "features",

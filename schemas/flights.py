@@ -2,8 +2,8 @@
 
 import pyarrow as pa
 
-from schemas._columns import Column, TableSchema, count, float64, text, time_ns
-from schemas.points import BBOX, GEOMETRY
+from epitransfer.schemas.columns import Column, TableSchema, count, float64, text, time_ns
+from epitransfer.schemas.points import BBOX, GEOMETRY
 
 FLIGHTS = TableSchema(
     "flights",

@@ -2,7 +2,7 @@
 
 import pyarrow as pa
 
-from schemas._columns import Column, TableSchema, flag, float64, text, time_ns
+from epitransfer.schemas.columns import Column, TableSchema, flag, float64, text, time_ns
 
 
 def pose_columns() -> tuple[Column, ...]:

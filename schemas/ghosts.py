@@ -1,6 +1,6 @@
 """What fits its photos at a place where nothing is: one row per photo that shows it."""
 
-from schemas._columns import TableSchema, count, float32, float64, text
+from epitransfer.schemas.columns import TableSchema, count, float32, float64, text
 
 GHOSTS = TableSchema(
     "ghosts",

@@ -1,6 +1,6 @@
 """One row per match between two images of a pair."""
 
-from schemas._columns import TableSchema, flag, float32, float64, text
+from epitransfer.schemas.columns import TableSchema, flag, float32, float64, text
 
 MATCHES = TableSchema(
     "matches",

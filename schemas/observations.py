@@ -1,6 +1,6 @@
 """The track of each point: one row per photo that shows it."""
 
-from schemas._columns import TableSchema, count, float32, text
+from epitransfer.schemas.columns import TableSchema, count, float32, text
 
 OBSERVATIONS = TableSchema(
     "observations",

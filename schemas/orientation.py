@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pyarrow as pa
 
-from schemas._columns import Column, TableSchema, count, flag, float32, float64, text
-from schemas.cameras import CAMERAS
-from schemas.frames import pose_columns
+from epitransfer.schemas.cameras import CAMERAS
+from epitransfer.schemas.columns import Column, TableSchema, count, flag, float32, float64, text
+from epitransfer.schemas.frames import pose_columns
 
 _OVERRULED_POSE = tuple(
     replace(column, name=f"overruled_{column.name}", meaning=f"The logged {column.name}, if the photos overruled it.")

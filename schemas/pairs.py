@@ -1,6 +1,6 @@
 """One row per candidate pair of frames, selected or rejected."""
 
-from schemas._columns import TableSchema, flag, float64, text
+from epitransfer.schemas.columns import TableSchema, flag, float64, text
 
 PAIRS = TableSchema(
     "pairs",

@@ -2,7 +2,7 @@
 
 import pyarrow as pa
 
-from schemas._columns import Column, TableSchema, count, float32, float64, text, time_ns
+from epitransfer.schemas.columns import Column, TableSchema, count, float32, float64, text, time_ns
 
 GEOMETRY = "geometry"
 BBOX = pa.struct([(name, pa.float64()) for name in ("xmin", "ymin", "zmin", "xmax", "ymax", "zmax")])

@@ -2,7 +2,7 @@
 
 import pyarrow as pa
 
-from schemas._columns import COVARIANCE_6X6, Column, TableSchema, text
+from epitransfer.schemas.columns import COVARIANCE_6X6, Column, TableSchema, text
 
 POSE_COVARIANCES = TableSchema(
     "pose_covariances",

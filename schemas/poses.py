@@ -1,7 +1,7 @@
 """One row per usable frame: the refined pose with its covariance."""
 
-from schemas._columns import COVARIANCE_6X6, Column, TableSchema, flag, float64, text
-from schemas.frames import pose_columns, sigma_columns
+from epitransfer.schemas.columns import COVARIANCE_6X6, Column, TableSchema, flag, float64, text
+from epitransfer.schemas.frames import pose_columns, sigma_columns
 
 POSES = TableSchema(
     "poses",

@@ -2,7 +2,7 @@
 
 import pyarrow as pa
 
-from schemas._columns import COVARIANCE_6X6, Column, TableSchema, count, float64, text
+from epitransfer.schemas.columns import COVARIANCE_6X6, Column, TableSchema, count, float64, text
 
 _MATRIX_12X12, _MATRIX_12X18 = pa.list_(pa.float64(), 144), pa.list_(pa.float64(), 216)
 

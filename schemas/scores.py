@@ -1,6 +1,6 @@
 """One row per compared pixel and method: estimated and reference depth."""
 
-from schemas._columns import TableSchema, flag, float32, float64, text
+from epitransfer.schemas.columns import TableSchema, flag, float32, float64, text
 
 SCORES = TableSchema(
     "pixels",

@@ -2,7 +2,7 @@
 
 import pyarrow as pa
 
-from schemas._columns import Column, TableSchema, float64, text, time_ns
+from epitransfer.schemas.columns import Column, TableSchema, float64, text, time_ns
 
 
 def _nullable_number(name: str, unit: str, meaning: str, frame: str = "") -> Column:

@@ -1,1 +1,1 @@
-"""The stages, one module each. `commands` has what users call, and `runs` what all of them share."""
+"""The seven stages, one module each. `products` has the others, `engine` runs them, and users call `commands`."""

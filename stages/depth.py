@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-from pipeline.depth.estimation import FAR_UNCONFIRMED, TOO_FAR
-from pipeline.engine.facts import MatchFacts, PairFacts, RefineFacts
-from pipeline.engine.progress import pluralize
-from pipeline.engine.stage import Context
-from pipeline.steps.depth import DepthFolders, EstimatedDepths, OrientedMatches, TransferOptions, transfer_depths
-from stages.runs._options import copy_settings
-from stages.runs.loading import load_flight
-from stages.runs.settings import DepthConfig
+from epitransfer.pipeline.core.facts import MatchFacts, PairFacts, RefineFacts
+from epitransfer.pipeline.core.progress import pluralize
+from epitransfer.pipeline.depth.estimation import FAR_UNCONFIRMED, TOO_FAR
+from epitransfer.pipeline.depth.step import (
+    DepthFolders,
+    EstimatedDepths,
+    OrientedMatches,
+    TransferOptions,
+    transfer_depths,
+)
+from epitransfer.stages.engine.loading import load_flight
+from epitransfer.stages.engine.options import copy_settings
+from epitransfer.stages.engine.settings import DepthConfig
+from epitransfer.stages.engine.stage import Context
 
 
 def run(config: DepthConfig, context: Context) -> str:

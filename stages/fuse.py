@@ -7,21 +7,21 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from pipeline.engine.facts import DepthFacts, FuseFacts, IngestFacts, RefineFacts
-from pipeline.engine.progress import pluralize
-from pipeline.engine.stage import Context
-from pipeline.fusion.flight_fusion import FusionFolders
-from pipeline.fusion.tile_fusion import FusionLimits
-from pipeline.geodesy.conversion_record import check_same_conversion, map_warnings, rerun_command
-from pipeline.geodesy.crs import CrsTransform, FrameTransform, MetricTransform, check_map_axes
-from pipeline.geodesy.enu import LOCAL_WORLD
-from pipeline.geodesy.map_datum import map_geoid
-from pipeline.georeferencing.control_points import with_expected_datum
-from pipeline.points.reprojection import run_transform
-from pipeline.points.tiling import USUAL_TILE_M
-from pipeline.steps.fuse import FusedPoints, FuseInputs, fuse_points, propose_tile_sizes
-from stages.runs.loading import load_control_conversion, load_flight, load_map_facts
-from stages.runs.settings import FuseConfig
+from epitransfer.pipeline.core.facts import DepthFacts, FuseFacts, IngestFacts, RefineFacts
+from epitransfer.pipeline.core.geodesy.conversion_record import check_same_conversion, map_warnings, rerun_command
+from epitransfer.pipeline.core.geodesy.crs import CrsTransform, FrameTransform, MetricTransform, check_map_axes
+from epitransfer.pipeline.core.geodesy.enu import LOCAL_WORLD
+from epitransfer.pipeline.core.geodesy.map_datum import map_geoid
+from epitransfer.pipeline.core.points.reprojection import run_transform
+from epitransfer.pipeline.core.points.tiling import USUAL_TILE_M
+from epitransfer.pipeline.core.progress import pluralize
+from epitransfer.pipeline.fuse.flight_fusion import FusionFolders
+from epitransfer.pipeline.fuse.step import FusedPoints, FuseInputs, fuse_points, propose_tile_sizes
+from epitransfer.pipeline.fuse.tile_fusion import FusionLimits
+from epitransfer.pipeline.inputs.control_points import with_expected_datum
+from epitransfer.stages.engine.loading import load_control_conversion, load_flight, load_map_facts
+from epitransfer.stages.engine.settings import FuseConfig
+from epitransfer.stages.engine.stage import Context
 
 _STAC_ITEM = "points.stac.json"
 

@@ -8,10 +8,9 @@ from itertools import chain
 
 import numpy as np
 
-from pipeline.engine.facts import IngestFacts, UnusedInputs
-from pipeline.engine.progress import say
-from pipeline.engine.stage import Context
-from pipeline.georeferencing.ingest_findings import (
+from epitransfer.pipeline.core.facts import IngestFacts, UnusedInputs
+from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.ingest.georeferencing.ingest_findings import (
     describe_placement,
     describe_position_sources,
     list_problems,
@@ -19,15 +18,23 @@ from pipeline.georeferencing.ingest_findings import (
     photos_with_notes,
     summary,
 )
-from pipeline.georeferencing.ingest_tables import IngestTables, track_tables
-from pipeline.georeferencing.log_streams import LogStreams, Mount
-from pipeline.orientation.options import ALL_RULES, OrientationOptions
-from pipeline.readers.files import as_list
-from pipeline.readers.text.column_names import UNUSED_COLUMNS
-from pipeline.readers.unused_files import describe_suspects, list_unused_columns, list_unused_files
-from pipeline.steps.ingest import IngestedFlight, IngestFolders, IngestInputs, IngestOptions, KnownSite, ingest_flight
-from stages.runs._options import copy_settings
-from stages.runs.settings import IngestConfig, MountConfig
+from epitransfer.pipeline.ingest.georeferencing.ingest_tables import IngestTables, track_tables
+from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams, Mount
+from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
+from epitransfer.pipeline.ingest.step import (
+    IngestedFlight,
+    IngestFolders,
+    IngestInputs,
+    IngestOptions,
+    KnownSite,
+    ingest_flight,
+)
+from epitransfer.pipeline.inputs.readers.files import as_list
+from epitransfer.pipeline.inputs.readers.text.column_names import UNUSED_COLUMNS
+from epitransfer.pipeline.inputs.readers.unused_files import describe_suspects, list_unused_columns, list_unused_files
+from epitransfer.stages.engine.options import copy_settings
+from epitransfer.stages.engine.settings import IngestConfig, MountConfig
+from epitransfer.stages.engine.stage import Context
 
 
 def run(config: IngestConfig, context: Context, options: OrientationOptions = ALL_RULES) -> str:

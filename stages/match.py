@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from pipeline.engine.facts import IngestFacts, PairFacts
-from pipeline.engine.progress import pluralize
-from pipeline.engine.stage import Context
-from pipeline.matching.matcher_factory import choose_matcher_device
-from pipeline.matching.networks.weights import find_matcher_weights
-from pipeline.steps.match import MatchedPairs, MatchInputs, MatchOptions, match_pairs
-from stages.runs._options import copy_settings
-from stages.runs.loading import add_orientation, load_flight, read_overlaps
-from stages.runs.settings import MatchConfig
+from epitransfer.pipeline.core.facts import IngestFacts, PairFacts
+from epitransfer.pipeline.core.progress import pluralize
+from epitransfer.pipeline.match.matcher_factory import choose_matcher_device
+from epitransfer.pipeline.match.networks.weights import find_matcher_weights
+from epitransfer.pipeline.match.step import MatchedPairs, MatchInputs, MatchOptions, match_pairs
+from epitransfer.stages.engine.loading import add_orientation, load_flight, read_overlaps
+from epitransfer.stages.engine.options import copy_settings
+from epitransfer.stages.engine.settings import MatchConfig
+from epitransfer.stages.engine.stage import Context
 
 
 def run(config: MatchConfig, context: Context) -> str:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from functools import partial
 
-from pipeline.engine.facts import IngestFacts, MeasuredScene
-from pipeline.engine.progress import pluralize
-from pipeline.engine.stage import Context
-from pipeline.flight import Flight, numpy_column
-from pipeline.pairing import two_digits
-from pipeline.steps._pair_table import format_range
-from pipeline.steps.pair import ChosenPairs, PairInputs, PairOptions, choose_pairs, order_usable_frames
-from stages.runs._options import copy_settings
-from stages.runs.loading import add_orientation, read_overlaps
-from stages.runs.settings import PairConfig
+from epitransfer.pipeline.core.facts import IngestFacts, MeasuredScene
+from epitransfer.pipeline.core.flight import Flight, numpy_column
+from epitransfer.pipeline.core.progress import pluralize
+from epitransfer.pipeline.pair.pair_table import format_range
+from epitransfer.pipeline.pair.pairing import two_digits
+from epitransfer.pipeline.pair.step import ChosenPairs, PairInputs, PairOptions, choose_pairs, order_usable_frames
+from epitransfer.stages.engine.loading import add_orientation, read_overlaps
+from epitransfer.stages.engine.options import copy_settings
+from epitransfer.stages.engine.settings import PairConfig
+from epitransfer.stages.engine.stage import Context
 
 
 def run(config: PairConfig, context: Context) -> str:

@@ -6,27 +6,27 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any
 
-from pipeline.engine.causes import describe_contradictions
-from pipeline.engine.errors import InputError
-from pipeline.engine.facts import IngestFacts, PairFacts
-from pipeline.engine.findings import describe_flight_shift
-from pipeline.engine.progress import pluralize
-from pipeline.engine.stage import Context
-from pipeline.flight import Flight, overruled_poses_from_table
-from pipeline.geodesy.vertical_datums import TAKEOFF
-from pipeline.georeferencing.control_points import load_surveyed_points, with_expected_datum
-from pipeline.readers.text.known_lengths import surveyed_list
-from pipeline.refinement.control._length_lists import read_length_lists
-from pipeline.refinement.control.length_scale import describe_lengths
-from pipeline.refinement.flight._hand_eye import describe_mount, with_rigid_mount
-from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
-from pipeline.refinement.refinement_summary import summarize_refinement, warn_of_refinement
-from pipeline.refinement.tie_matches import TieMatches, read_ties
-from pipeline.steps.refine import RefinedPoses, RefineInputs, RefineOptions, RefineOutputs, refine_poses
-from stages.runs._options import copy_settings
-from stages.runs._survey_inputs import find_surveyed_list, load_survey
-from stages.runs.loading import add_orientation, load_flight
-from stages.runs.settings import RefineConfig
+from epitransfer.pipeline.core.errors import InputError
+from epitransfer.pipeline.core.facts import IngestFacts, PairFacts
+from epitransfer.pipeline.core.flight import Flight, overruled_poses_from_table
+from epitransfer.pipeline.core.geodesy.vertical_datums import TAKEOFF
+from epitransfer.pipeline.core.progress import pluralize
+from epitransfer.pipeline.inputs.control_points import load_surveyed_points, with_expected_datum
+from epitransfer.pipeline.inputs.readers.text.known_lengths import surveyed_list
+from epitransfer.pipeline.quality.causes import describe_contradictions
+from epitransfer.pipeline.quality.findings import describe_flight_shift
+from epitransfer.pipeline.refine.control.length_lists import read_length_lists
+from epitransfer.pipeline.refine.control.length_scale import describe_lengths
+from epitransfer.pipeline.refine.flight.hand_eye import describe_mount, with_rigid_mount
+from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
+from epitransfer.pipeline.refine.refinement_summary import summarize_refinement, warn_of_refinement
+from epitransfer.pipeline.refine.step import RefinedPoses, RefineInputs, RefineOptions, RefineOutputs, refine_poses
+from epitransfer.pipeline.refine.tie_matches import TieMatches, read_ties
+from epitransfer.stages.engine.loading import add_orientation, load_flight
+from epitransfer.stages.engine.options import copy_settings
+from epitransfer.stages.engine.settings import RefineConfig
+from epitransfer.stages.engine.stage import Context
+from epitransfer.stages.engine.survey_inputs import find_surveyed_list, load_survey
 
 
 def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEFAULT_OPTIONS) -> str:
@@ -104,6 +104,6 @@ def preflight(config: RefineConfig, setting: Callable[[str], Any], facts: Mappin
     if named := find_surveyed_list(config):
         load_surveyed_points(named, config.control_height_datum, expected, geoid, "refine")
     if config.reference is not None:
-        from stages.runs.reference_inputs import check_reference  # noqa: PLC0415 - slow, and most have none
+        from epitransfer.stages.engine.reference_inputs import check_reference  # noqa: PLC0415 - slow, and most have none
 
         check_reference(config, expected, geoid)

@@ -7,21 +7,25 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.engine._references import SWEEPS
-from pipeline.engine.errors import EmptyResultError, run_checks
-from pipeline.engine.facts import NO_GROUND, DepthFacts, IngestFacts, RefineFacts, ScoreFacts, require
-from pipeline.engine.layout import DENSE_DEPTH, DENSE_POINTS
-from pipeline.engine.lengths import check_unit
-from pipeline.engine.registration_words import describe_open_ground
-from pipeline.engine.stage import Context
-from pipeline.evaluation._ray_errors import find_mounting_covariance
-from pipeline.evaluation.baseline_models import BaselineOptions
-from pipeline.evaluation.checkpoints import ReferenceShift
-from pipeline.evaluation.class_scores import summarize_classes
-from pipeline.evaluation.coverage import TileAccount, summarize_coverage
-from pipeline.evaluation.depth_samples import distinct_values
-from pipeline.evaluation.lidar_store import LidarSurvey
-from pipeline.evaluation.reference import (
+from epitransfer.pipeline.core.errors import EmptyResultError, run_checks
+from epitransfer.pipeline.core.facts import NO_GROUND, DepthFacts, IngestFacts, RefineFacts, ScoreFacts, require
+from epitransfer.pipeline.core.files.layout import DENSE_DEPTH, DENSE_POINTS
+from epitransfer.pipeline.core.geodesy.map_datum import MapDatum
+from epitransfer.pipeline.core.lengths import check_unit
+from epitransfer.pipeline.inputs.control_points import load_surveyed_points, with_expected_datum
+from epitransfer.pipeline.inputs.readers.files import DEPTH_IMAGE_SUFFIXES, find_files
+from epitransfer.pipeline.inputs.readers.flight_log import MM_PER_M
+from epitransfer.pipeline.match.networks.weights import find_matcher_weights
+from epitransfer.pipeline.quality.references import SWEEPS
+from epitransfer.pipeline.quality.registration_words import describe_open_ground
+from epitransfer.pipeline.refine.control.checkpoints import ReferenceShift
+from epitransfer.pipeline.score.baseline_models import BaselineOptions
+from epitransfer.pipeline.score.class_scores import summarize_classes
+from epitransfer.pipeline.score.coverage import TileAccount, summarize_coverage
+from epitransfer.pipeline.score.depth_samples import distinct_values
+from epitransfer.pipeline.score.lidar_store import LidarSurvey
+from epitransfer.pipeline.score.ray_errors import find_mounting_covariance
+from epitransfer.pipeline.score.reference import (
     DepthImages,
     FrameView,
     LidarReference,
@@ -29,18 +33,13 @@ from pipeline.evaluation.reference import (
     check_lidar_transforms,
     is_local,
 )
-from pipeline.evaluation.reference_error import ReferenceAccuracy, measure_accuracy
-from pipeline.evaluation.scoring import ScoringJob, summarize_scores, to_json
-from pipeline.geodesy.map_datum import MapDatum
-from pipeline.georeferencing.control_points import load_surveyed_points, with_expected_datum
-from pipeline.matching.networks.weights import find_matcher_weights
-from pipeline.readers.files import DEPTH_IMAGE_SUFFIXES, find_files
-from pipeline.readers.flight_log import MM_PER_M
-from pipeline.steps.score import DeliveredMap, DenseResults, MapScore, ScoreInputs, ScoreOptions, score_map
-from stages.runs._options import copy_settings
-from stages.runs.loading import load_flight, load_map_facts
-from stages.runs.results import has_dense_points
-from stages.runs.score_inputs import (
+from epitransfer.pipeline.score.reference_error import ReferenceAccuracy, measure_accuracy
+from epitransfer.pipeline.score.scoring import ScoringJob, summarize_scores, to_json
+from epitransfer.pipeline.score.step import DeliveredMap, DenseResults, MapScore, ScoreInputs, ScoreOptions, score_map
+from epitransfer.stages.engine.loading import load_flight, load_map_facts
+from epitransfer.stages.engine.options import copy_settings
+from epitransfer.stages.engine.results import has_dense_points
+from epitransfer.stages.engine.score_inputs import (
     evaluate_control_points,
     find_tied_kind,
     load_cloud_scoring,
@@ -53,7 +52,8 @@ from stages.runs.score_inputs import (
     read_tiles,
     resolve_range,
 )
-from stages.runs.settings import ScoreConfig
+from epitransfer.stages.engine.settings import ScoreConfig
+from epitransfer.stages.engine.stage import Context
 
 # Shares of the depths far behind the reference that point to wrong units, and to things that moved.
 _BEHIND_IMAGES = 0.5

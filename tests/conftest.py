@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from pipeline.engine import executors, machine
+from epitransfer.pipeline.core.workers import executors, machine
 
 # Before numpy and torch are imported: processes of tests that each take all cores wait for one another.
 executors.limit_threads()
@@ -27,7 +27,7 @@ pytest_plugins = ["tests.support.cpu_times", "tests.support.ci.journal"]
 from filelock import FileLock
 from hypothesis import settings
 
-from pipeline.simulation.flight import NO_ERRORS, Trajectory
+from epitransfer.pipeline.example.flight import NO_ERRORS, Trajectory
 from tests.support import fuzzing
 from tests.support.flights import BuildOnce, add_products, run_flight, write_small_flight
 from tests.support.real_data import shared_folder

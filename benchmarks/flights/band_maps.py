@@ -17,7 +17,7 @@ import numpy as np
 import rasterio
 
 from benchmarks.flights.flight_data import CACHE
-from pipeline.geometry.arrays import Floats, Singles
+from epitransfer.pipeline.core.geometry.arrays import Floats, Singles
 
 _BLOCK_PX, _REACH_PX = 96, 8
 # Below this correlation, a block shows other edges in the two bands.

@@ -18,15 +18,15 @@ import numpy as np
 import pyarrow as pa
 
 from benchmarks.flights.flight_data import CACHE
-from pipeline.classes.class_map import build_classes
-from pipeline.classes.codes import VEGETATION, PointClass
-from pipeline.classes.options import CLASS_OPTIONS, ClassOptions
-from pipeline.engine.work import Work
-from pipeline.geometry.arrays import Bools, Ints
-from pipeline.points.geoparquet import PointDataset
-from pipeline.rasters.array_store import ArrayStore
-from pipeline.rasters.surface import Surface
-from pipeline.rasters.terrain import build_terrain
+from epitransfer.pipeline.core.geometry.arrays import Bools, Ints
+from epitransfer.pipeline.core.points.class_codes import VEGETATION, PointClass
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.classes.class_map import build_classes
+from epitransfer.pipeline.products.classes.options import CLASS_OPTIONS, ClassOptions
+from epitransfer.pipeline.products.rasters.array_store import ArrayStore
+from epitransfer.pipeline.products.rasters.surface import Surface
+from epitransfer.pipeline.products.rasters.terrain import build_terrain
 from tests.support.files.point_files import synthetic_columns, write_points
 
 _SIGMA_M = 0.03

@@ -14,8 +14,8 @@ from PIL import Image
 from scipy.spatial.transform import Rotation
 
 from benchmarks.flights.kitti_scans import depth_image
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.poses import CameraPose
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.poses import CameraPose
 
 SCENE = "tests/data/dgp/test_scene/scene_02"
 SIZE_PX = 1936, 1216

@@ -19,11 +19,11 @@ from benchmarks.flights.flight_data import CACHE
 from benchmarks.flights.flights_table import print_heading, print_row
 from benchmarks.flights.kitti_scans import UNITS_PER_M
 from benchmarks.flights.real_depths import MeasuredSet
-from pipeline.engine.tables import read_table
-from pipeline.evaluation.reference import FrameDepthImage
-from pipeline.flight import Flight
-from pipeline.geometry.arrays import SIGMA_PER_MAD
-from pipeline.readers.lidar.depth_images import read_depth_image
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD
+from epitransfer.pipeline.inputs.readers.lidar.depth_images import read_depth_image
+from epitransfer.pipeline.score.reference import FrameDepthImage
 
 _COLUMNS = {
     "set": 10, "depths": 0, "AbsRel": 0, "sigma %": 0, "as scored": 0, "truth %": 0, "with truth": 0, "common %": 0,

@@ -12,14 +12,20 @@ import numpy as np
 import pyarrow.parquet as pq
 from scipy.spatial import cKDTree
 
-from pipeline.engine.digests import digest_file
-from pipeline.engine.tables import read_table
-from pipeline.evaluation.baseline_models import BASELINES, BaselineOptions, FoundModel, find_model_folder, find_models
-from pipeline.evaluation.metrics import error_sums, is_gross, metrics_by_name
-from pipeline.evaluation.reference import FrameDepthImage
-from pipeline.flight import Flight, camera_poses_from_table, numpy_column, numpy_columns
-from pipeline.geometry.arrays import Floats
-from pipeline.readers.lidar.depth_images import read_depth_image
+from epitransfer.pipeline.core.files.digests import digest_file
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import Flight, camera_poses_from_table, numpy_column, numpy_columns
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.inputs.readers.lidar.depth_images import read_depth_image
+from epitransfer.pipeline.score.baseline_models import (
+    BASELINES,
+    BaselineOptions,
+    FoundModel,
+    find_model_folder,
+    find_models,
+)
+from epitransfer.pipeline.score.metrics import error_sums, is_gross, metrics_by_name
+from epitransfer.pipeline.score.reference import FrameDepthImage
 
 
 def nearest_depths(image_m: Floats, pixels: Floats) -> Floats:
@@ -92,7 +98,7 @@ class NetworkDepths:
 
     def at(self, model: FoundModel, photo: Path, pixels: Floats) -> Floats:
         """(n,) depths at pixels (n, 2), m."""
-        from pipeline.evaluation.baselines import predict_depth_maps, sample_bilinear  # noqa: PLC0415 - torch is slow
+        from epitransfer.pipeline.score.baselines import predict_depth_maps, sample_bilinear  # noqa: PLC0415 - torch is slow
 
         file = self.folder / f"{model.sha256[:16]}-{digest_file(photo)[:16]}.npy"
         if not file.exists():

@@ -15,7 +15,7 @@ import numpy as np
 from PIL import Image
 from scipy.spatial.transform import Rotation
 
-from pipeline.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.arrays import Floats
 
 UNITS_PER_M = 5000
 TRAJECTORY = "gmmloc_ros/data/gt_sync/V1_01_easy.txt"

@@ -26,9 +26,9 @@ import pycolmap
 import rasterio
 import yaml
 
-from pipeline.exports.formats import FORMATS
-from pipeline.points.geoparquet import PointDataset
-from stages.commands.export import export_product
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.products.exports.formats import FORMATS
+from epitransfer.stages.commands.export import export_product
 
 SYSTEM_PYTHON = "/usr/bin/python3"
 # The number of points, lines or cells, and the mean of their z or first band, by the name of the reader.

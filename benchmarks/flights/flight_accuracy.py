@@ -22,8 +22,8 @@ from scipy.spatial import cKDTree
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.support.map_scores import read_views, stage_facts
 from benchmarks.support.photo_sets import epitransfer
-from pipeline.geometry.arrays import Floats
-from pipeline.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
 
 # More points only take longer.
 _POINTS, _RANDOM_HALVES = 7000, 10

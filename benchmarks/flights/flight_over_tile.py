@@ -20,8 +20,8 @@ from scipy.spatial.transform import Rotation
 
 from benchmarks.flights import tile_scene
 from benchmarks.flights.tile_scene import FARTHEST_M, HEIGHT_PX, WIDTH_PX, TileScene
-from pipeline.geometry.arrays import SIGMA_PER_MAD
-from pipeline.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
 
 _FOCAL_MM = 4.5
 _SENSOR_MM = 6.4

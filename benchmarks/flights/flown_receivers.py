@@ -16,13 +16,13 @@ import pandas as pd
 from pymavlink import DFReader
 from scipy.ndimage import gaussian_filter1d
 
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.rotations import ENU_FROM_NED
-from pipeline.georeferencing.log_streams import LogStreams, select_streams
-from pipeline.readers.flight_log import RTK_SIGMA_M, PositionStream
-from pipeline.readers.interpolation import rotations_at
-from pipeline.readers.log_formats import read_log
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.rotations import ENU_FROM_NED
+from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams, select_streams
+from epitransfer.pipeline.inputs.readers.flight_log import RTK_SIGMA_M, PositionStream
+from epitransfer.pipeline.inputs.readers.interpolation import rotations_at
+from epitransfer.pipeline.inputs.readers.log_formats import read_log
 
 _SAME_SPOT_M = 4.0
 # A shorter flight accelerates too little.

@@ -13,7 +13,7 @@ import numpy as np
 from PIL import Image
 from scipy.ndimage import median_filter
 
-from pipeline.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.arrays import Floats
 
 CAMPUS = "drone-visual-navigation/Dataset/preprocessed/DJI_20260427152735_0019_D/reference"
 CLIMB = "drone-visual-navigation/Dataset/preprocessed/DJI_20260427152226_0017_D/reference"

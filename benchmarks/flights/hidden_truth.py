@@ -34,8 +34,8 @@ from benchmarks.flights.log_damages import DAMAGES
 from benchmarks.support.map_scores import stage_facts
 from benchmarks.support.measured import allow_unusable
 from benchmarks.support.photo_sets import shared_folder
-from pipeline.engine.run_folder import RunFolder
-from pipeline.geometry.arrays import Ints
+from epitransfer.pipeline.core.geometry.arrays import Ints
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.files.tag_damages import EditedPhoto
 
 _SAME_PIXEL_PX, _FEWEST_POINTS = 1.0, 100

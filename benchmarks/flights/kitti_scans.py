@@ -10,7 +10,7 @@ import laspy
 import numpy as np
 from PIL import Image
 
-from pipeline.geometry.arrays import AnyArray, Floats
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats
 
 UNITS_PER_M = 256
 _ROOT = "KITTI_SAMPLE/ODOMETRY"

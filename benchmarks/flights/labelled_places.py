@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 import numpy as np
 import rasterio
 
-from pipeline.classes.codes import VEGETATION, PointClass
+from epitransfer.pipeline.core.points.class_codes import VEGETATION, PointClass
 from tests.support.flights import epitransfer
 
 

@@ -23,13 +23,13 @@ from benchmarks.flights.flight_data import CACHE, PROJECT
 from benchmarks.flights.flights_table import add_run_options, measure_colmap, print_heading, print_row
 from benchmarks.flights.laser_truth import Laser, Returns
 from benchmarks.flights.panda_scans import Kind
-from pipeline.engine.tables import read_table
-from pipeline.flight import camera_poses_from_table
-from pipeline.geometry.arrays import Floats, Ints
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
-from pipeline.readers.lidar.depth_images import read_depth_image
-from pipeline.readers.photos.camera_intrinsics import read_calibration
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import camera_poses_from_table
+from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.inputs.readers.lidar.depth_images import read_depth_image
+from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import read_calibration
 
 _SETS = ("kitti", "panda_front", "panda_oblique", "euroc")
 _ERRORS = dict.fromkeys(("set", "what"), 14) | dict.fromkeys(

@@ -17,9 +17,9 @@ from scipy.spatial import cKDTree
 from scipy.spatial.transform import Rotation
 
 from benchmarks.flights.panda_scans import Kind
-from pipeline.geometry.arrays import Bools, Floats, Ints
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
+from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
 
 # A plane takes two returns from each quadrant around the pixel, out of its nearest ones within this angle.
 _PER_QUADRANT = 2

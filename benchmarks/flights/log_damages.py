@@ -9,8 +9,8 @@ import numpy as np
 from PIL.ExifTags import GPS, Base
 from PIL.TiffImagePlugin import IFDRational
 
-from pipeline.geometry.arrays import Floats
-from pipeline.readers.photos.photo_records import read_photo
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.inputs.readers.photos.photo_records import read_photo
 from tests.support.files.tag_damages import EditedPhoto
 
 Damage = Callable[[Sequence[EditedPhoto], np.random.Generator], None]

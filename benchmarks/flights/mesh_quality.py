@@ -23,25 +23,25 @@ import numpy as np
 from PIL import Image
 
 from benchmarks.flights import euroc_scan
-from pipeline.engine.executors import limit_threads
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.work import Work
-from pipeline.geometry.arrays import Bytes, Floats, Singles
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
-from pipeline.images.reading import read_reduced, resize_image
-from pipeline.meshes.model import MeshInputs, MeshModel, build_mesh
-from pipeline.meshes.tiles import look_at
-from pipeline.meshes.triangles import MeshPart, join_meshes
-from pipeline.meshes.views import decode_texture, draw_depths, draw_parts, project
-from pipeline.meshes.volume import sample_surface
-from pipeline.points.reprojection import points_transform
-from pipeline.rasters.surface import Surface
-from pipeline.stereo.depth_files import read_depth_map
-from pipeline.stereo.views import PinholeView
-from stages.runs.mesh_inputs import load_mesh_inputs
-from stages.runs.results import open_points
-from stages.runs.surfaces import load_depth_maps
+from epitransfer.pipeline.core.files.depth_files import read_depth_map
+from epitransfer.pipeline.core.geometry.arrays import Bytes, Floats, Singles
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.points.reprojection import points_transform
+from epitransfer.pipeline.core.workers.executors import limit_threads
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.inputs.images.reading import read_reduced, resize_image
+from epitransfer.pipeline.products.meshes.model import MeshInputs, MeshModel, build_mesh
+from epitransfer.pipeline.products.meshes.tiles import look_at
+from epitransfer.pipeline.products.meshes.triangles import MeshPart, join_meshes
+from epitransfer.pipeline.products.meshes.views import decode_texture, draw_depths, draw_parts, project
+from epitransfer.pipeline.products.meshes.volume import sample_surface
+from epitransfer.pipeline.products.rasters.surface import Surface
+from epitransfer.pipeline.products.stereo.views import PinholeView
+from epitransfer.stages.engine.mesh_inputs import load_mesh_inputs
+from epitransfer.stages.engine.results import open_points
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.surfaces import load_depth_maps
 
 Parts = Sequence[tuple[MeshPart, Bytes]]
 SIDES = {"south": (0.3, 1.0), "west": (1.0, -0.3), "north": (-0.3, -1.0), "east": (-1.0, 0.3)}

@@ -19,9 +19,9 @@ from scipy.ndimage import map_coordinates
 from benchmarks.flights.flight_data import CACHE, PROJECT
 from benchmarks.flights.flights_table import add_run_options, cost_cells, print_heading, print_row, run_afresh
 from benchmarks.support.map_scores import find_parts, stage_facts
-from pipeline.geometry.arrays import Floats
-from pipeline.points.geoparquet import PointDataset, coordinates
-from pipeline.points.selection import WORST_QUALITY
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinates
+from epitransfer.pipeline.core.points.selection import WORST_QUALITY
 
 _COLUMNS = {
     "log": 9, "exit": 0, "mapped": 0, "points": 7, "error m": 0, "stated m": 0, "error / stated": 0, "roll deg": 0,

@@ -26,25 +26,26 @@ import yaml
 from rasterio.vrt import WarpedVRT
 from scipy.spatial.transform import Rotation
 
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.work import Work
-from pipeline.flight import Flight
-from pipeline.geodesy.enu import IdentityTransform
-from pipeline.images.reading import read_colour
-from pipeline.rasters.geotiff import Band, RasterTile, write_cog
-from pipeline.rasters.grid import Grid
-from pipeline.rasters.ortho.drape import Drape, enclose
-from pipeline.rasters.ortho.views import outline_surface
-from pipeline.report.run_data import RunData
-from stages.runs.registry import STAGES
-from stages.runs.results import open_points
-from stages.runs.surfaces import open_surface
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geodesy.enu import IdentityTransform
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.inputs.images.reading import read_colour
+from epitransfer.pipeline.products.rasters.geotiff import Band, RasterTile, write_cog
+from epitransfer.pipeline.products.rasters.grid import Grid
+from epitransfer.pipeline.products.rasters.ortho.drape import Drape, enclose
+from epitransfer.pipeline.products.rasters.ortho.views import outline_surface
+from epitransfer.pipeline.products.report.run_data import RunData
+from epitransfer.stages.engine.registry import STAGES
+from epitransfer.stages.engine.results import open_points
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.surfaces import open_surface
 from tests.support.scenes import town_photos
 
 # Half edges of the patch around a mark, and of the area in which it is searched.
 _PATCH_M, _SEARCH_M, _STEP_M = 0.6, 2.0, 0.01
 _WRITE = (
-    "import pickle, sys, cv2; from pipeline.rasters.ortho.orthophoto import write_orthophoto; cv2.setNumThreads(1); "
+    "import pickle, sys, cv2; cv2.setNumThreads(1); "
+    "from epitransfer.pipeline.products.rasters.ortho.orthophoto import write_orthophoto; "
     "print(write_orthophoto(*pickle.load(open(sys.argv[1], 'rb'))))"
 )
 

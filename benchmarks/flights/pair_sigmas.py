@@ -10,15 +10,15 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-import epitransfer
 import numpy as np
 from scipy.spatial import cKDTree
 
-from pipeline.engine.run_folder import RunFolder
-from pipeline.flight import Flight, FramePair
-from pipeline.geometry.arrays import Floats
-from pipeline.images.image_files import image_files
-from pipeline.images.reading import read_grey
+import epitransfer
+from epitransfer.pipeline.core.flight import Flight, FramePair
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.inputs.images.image_files import image_files
+from epitransfer.pipeline.inputs.images.reading import read_grey
+from epitransfer.stages.engine.run_folder import RunFolder
 
 _PAIRS = 10
 # Of the image's width.

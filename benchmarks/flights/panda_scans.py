@@ -16,8 +16,8 @@ from PIL import Image
 from scipy.spatial.transform import Rotation
 
 from benchmarks.flights.kitti_scans import depth_image
-from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
-from pipeline.geometry.poses import CameraPose
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats, Ints
+from epitransfer.pipeline.core.geometry.poses import CameraPose
 
 DRIVE = "test/data/002"
 SIZE_PX = 1920, 1080

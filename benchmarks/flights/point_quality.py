@@ -22,16 +22,16 @@ from benchmarks.flights import euroc_scan, kitti_scans
 from benchmarks.flights.flight_data import CACHE, PROJECT
 from benchmarks.flights.flights_table import add_run_options, print_heading, print_row
 from benchmarks.simulated.dense_town import CAMERA, EXACT, POSES, SITE, render
-from pipeline.engine.tables import read_table
-from pipeline.evaluation.reference import FrameDepthImage
-from pipeline.flight import Flight, camera_poses_from_table
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
-from pipeline.readers.lidar.depth_images import read_depth_image
-from pipeline.simulation.flight import FORWARD, simulate_trajectory
-from pipeline.simulation.renderer import camera_rays
-from pipeline.simulation.solids import TOP, Building
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import Flight, camera_poses_from_table
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.example.flight import FORWARD, simulate_trajectory
+from epitransfer.pipeline.example.renderer import camera_rays
+from epitransfer.pipeline.example.solids import TOP, Building
+from epitransfer.pipeline.inputs.readers.lidar.depth_images import read_depth_image
+from epitransfer.pipeline.score.reference import FrameDepthImage
 
 _PATH = simulate_trajectory(SITE.terrain, 24, 0)
 _LINE = {

@@ -21,12 +21,12 @@ import pyarrow as pa
 from pyproj import CRS
 
 from benchmarks.flights.exported_files import output
-from pipeline.exports.geopackage import write_gpkg
-from pipeline.exports.las import write_las
-from pipeline.exports.point_files import write_parquet
-from pipeline.geodesy.crs import add_vertical_datum, crs_height_datum
-from pipeline.geodesy.enu import IdentityTransform
-from pipeline.points.geoparquet import PointDataset, write_dataset
+from epitransfer.pipeline.core.geodesy.crs import add_vertical_datum, crs_height_datum
+from epitransfer.pipeline.core.geodesy.enu import IdentityTransform
+from epitransfer.pipeline.core.points.geoparquet import PointDataset, write_dataset
+from epitransfer.pipeline.products.exports.geopackage import write_gpkg
+from epitransfer.pipeline.products.exports.las import write_las
+from epitransfer.pipeline.products.exports.point_files import write_parquet
 
 GRIDS = {"m": CRS.from_epsg(32617), "ftUS": CRS.from_epsg(6595)}
 DATUMS = ("ellipsoidal", "egm96", "egm2008", "navd88", "takeoff", "unknown", "control")

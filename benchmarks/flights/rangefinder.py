@@ -13,12 +13,12 @@ from pathlib import Path
 
 import numpy as np
 
-from pipeline.engine.assessment import assess
-from pipeline.engine.facts import require
-from pipeline.engine.run_folder import RunFolder
-from pipeline.points.geoparquet import coordinates
-from pipeline.points.selection import WORST_QUALITY
-from pipeline.report.run_data import RunData
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.core.points.geoparquet import coordinates
+from epitransfer.pipeline.core.points.selection import WORST_QUALITY
+from epitransfer.pipeline.products.report.run_data import RunData
+from epitransfer.pipeline.quality.assessment import assess
+from epitransfer.stages.engine.run_folder import RunFolder
 
 _BEAM_M, _FEWEST_POINTS = 1.0, 3
 

@@ -17,9 +17,9 @@ from benchmarks.flights.depth_figures import NetworkDepths, default_figures, pap
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.flights.kitti_scans import UNITS_PER_M
 from benchmarks.support.photo_sets import epitransfer, shared_folder, write_hololens
-from pipeline.engine.errors import MissingDependencyError
-from pipeline.evaluation.scoring import to_json
-from pipeline.matching.networks.weights import find_matcher_weights
+from epitransfer.pipeline.core.errors import MissingDependencyError
+from epitransfer.pipeline.match.networks.weights import find_matcher_weights
+from epitransfer.pipeline.score.scoring import to_json
 
 STAGES = ("ingest", "pair", "match", "refine", "depth", "fuse", "score")
 MATCHERS = ("xfeat", "raft")

@@ -20,7 +20,7 @@ import pandas as pd
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.support.map_scores import stage_facts
 from benchmarks.support.photo_sets import epitransfer
-from pipeline.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.arrays import Floats
 from tests.support.files.lidar_files import write_tile
 
 _PER_M2, _NOISE_M = 2.0, 0.05

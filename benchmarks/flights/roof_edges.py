@@ -14,7 +14,7 @@ import rasterio
 from rasterio.windows import from_bounds
 from scipy.ndimage import gaussian_filter, map_coordinates
 
-from pipeline.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.arrays import Floats
 
 # Start and end in UTM zone 18N, with the roof on the right. They need to be right to about a metre.
 EDGES = (

@@ -26,7 +26,7 @@ import shapely
 from rasterio.vrt import WarpedVRT
 from rasterio.windows import Window
 
-from pipeline.geometry.arrays import Bools, Floats
+from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
 
 # All in pixels: the length of a piece of a seam, the distances of a strip from it, and that of the parallel lines.
 LENGTH, STRIP, BESIDE = 40, np.arange(6.0, 12.0), 40.0

@@ -31,11 +31,11 @@ from threadpoolctl import threadpool_limits
 from benchmarks.flights.flight_over_tile import TracedPoints, find_gnss_datum, measure_errors, trace_points
 from benchmarks.flights.tiles_table import SITES, map_flight
 from benchmarks.rules.suite import run_command
-from pipeline.engine.facts import Estimate, require
-from pipeline.engine.findings import Doubt
-from pipeline.engine.run_folder import RunFolder
-from pipeline.evaluation.cloud_comparison import FusedPointIndex
-from pipeline.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.facts import Estimate, require
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.quality.findings import Doubt
+from epitransfer.pipeline.score.cloud_comparison import FusedPointIndex
+from epitransfer.stages.engine.run_folder import RunFolder
 
 _TRIALS = {
     "terrain": "the terrain model",

@@ -23,10 +23,10 @@ from benchmarks.flights.flight_data import (
     convert_swindale,
     lay_out,
 )
-from pipeline.geometry.rotations import rotation_from_quaternion
-from pipeline.readers.logs import trajectory
-from pipeline.readers.photos.camera_intrinsics import read_calibration
-from pipeline.readers.text.control_points import load_control_points
+from epitransfer.pipeline.core.geometry.rotations import rotation_from_quaternion
+from epitransfer.pipeline.inputs.readers.logs import trajectory
+from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import read_calibration
+from epitransfer.pipeline.inputs.readers.text.control_points import load_control_points
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from scipy.spatial.transform import Rotation
 
 from benchmarks.flights.laser_truth import Laser, Returns
 from benchmarks.flights.panda_scans import Kind
-from pipeline.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.cameras import Camera
 
 CAMERA = Camera("pinhole", 400, 200, 400.0, 400.0, 199.5, 99.5)
 # The product of each with a point on it is 1: the road, two walls, and the end of the street.

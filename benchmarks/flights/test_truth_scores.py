@@ -14,7 +14,7 @@ from benchmarks.flights.euroc_scan import render_depths, true_poses
 from benchmarks.flights.flight_data import convert_aos
 from benchmarks.flights.one_strip import height_errors
 from benchmarks.flights.without_positions import fit_similarity, write_bare_copy
-from pipeline.readers.logs import trajectory
+from epitransfer.pipeline.inputs.readers.logs import trajectory
 
 
 def test_thin_gaussians_give_depths_unless_something_may_hide_them() -> None:

@@ -15,15 +15,15 @@ from pathlib import Path
 
 import numpy as np
 
-from pipeline.engine.export_settings import TemperatureConfig
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.work import Work
-from pipeline.geometry.arrays import Floats
-from pipeline.rasters.ortho.exposure import sample_values
-from pipeline.rasters.ortho.temperatures import ThermalSurvey, survey_temperatures
-from pipeline.rasters.ortho.views import GroundView, outline_surface
-from stages.runs.results import open_points
-from stages.runs.surfaces import load_mapped_photos, load_transform, open_surface
+from epitransfer.pipeline.core.export_settings import TemperatureConfig
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.rasters.ortho.exposure import sample_values
+from epitransfer.pipeline.products.rasters.ortho.temperatures import ThermalSurvey, survey_temperatures
+from epitransfer.pipeline.products.rasters.ortho.views import GroundView, outline_surface
+from epitransfer.stages.engine.results import open_points
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.surfaces import load_mapped_photos, load_transform, open_surface
 
 
 def _draw_mosaic(survey: ThermalSurvey, views: Sequence[GroundView]) -> Floats:

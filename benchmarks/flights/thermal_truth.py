@@ -17,12 +17,12 @@ from pathlib import Path
 import numpy as np
 from PIL import Image
 
-from pipeline.engine.digests import digest_bytes
-from pipeline.engine.errors import EpiTransferError
-from pipeline.engine.export_settings import TemperatureConfig
-from pipeline.flight import ImageFile
-from pipeline.geometry.arrays import Singles
-from pipeline.radiometry.temperature import read_celsius
+from epitransfer.pipeline.core.errors import EpiTransferError
+from epitransfer.pipeline.core.export_settings import TemperatureConfig
+from epitransfer.pipeline.core.files.digests import digest_bytes
+from epitransfer.pipeline.core.flight import ImageFile
+from epitransfer.pipeline.core.geometry.arrays import Singles
+from epitransfer.pipeline.inputs.radiometry.temperature import read_celsius
 
 
 def read(path: Path) -> Singles:

@@ -25,13 +25,13 @@ from threadpoolctl import threadpool_limits
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.flights.flight_over_tile import TileFlight, measure_errors, trace_points, write_flight
 from benchmarks.rules.suite import run_command
-from pipeline.engine._accept_limits import AcceptConfig, check_acceptance
-from pipeline.engine.assessment import assess
-from pipeline.engine.facts import require
-from pipeline.engine.findings import can_judge_shape
-from pipeline.engine.run_folder import RunFolder
-from pipeline.geometry.arrays import SIGMA_PER_MAD
-from pipeline.report._accuracy_table import ROWS
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD
+from epitransfer.pipeline.products.report.accuracy_table import ROWS
+from epitransfer.pipeline.quality.accept_limits import AcceptConfig, check_acceptance
+from epitransfer.pipeline.quality.assessment import assess
+from epitransfer.pipeline.quality.findings import can_judge_shape
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.truth.error_parts import fit_similarity, remove_shared
 
 

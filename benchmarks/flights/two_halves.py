@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from stages.commands.compare import write_comparison
+from epitransfer.stages.commands.compare import write_comparison
 
 PROJECT = Path(__file__).resolve().parents[2]
 

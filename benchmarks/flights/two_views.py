@@ -18,10 +18,10 @@ import cv2
 import numpy as np
 
 from benchmarks.support.peer_matcher import match_rectified
-from pipeline.geometry.arrays import Bytes, Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
-from pipeline.stereo.pair_map import PairDepthMap, depth_map_from_pair
+from epitransfer.pipeline.core.geometry.arrays import Bytes, Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.products.stereo.pair_map import PairDepthMap, depth_map_from_pair
 
 
 @dataclass(frozen=True, slots=True)

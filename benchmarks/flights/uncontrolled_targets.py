@@ -21,8 +21,8 @@ from pyproj import Transformer
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.support.map_scores import stage_facts
 from benchmarks.support.photo_sets import epitransfer
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.geometry.arrays import Floats
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geometry.arrays import Floats
 
 _FEWEST_MARKS = 3
 # Photos that are further from the log do not count in the fit.

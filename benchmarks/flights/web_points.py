@@ -20,11 +20,11 @@ from unittest import mock
 import numpy as np
 import pandas as pd
 
-from pipeline.engine.facts import require
-from pipeline.report import web_map
-from pipeline.report.web_pages import FILES, read_site
-from stages.commands import export_webmap
-from stages.runs.results import has_dense_points
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.products.report import web_map
+from epitransfer.pipeline.products.report.web_pages import FILES, read_site
+from epitransfer.stages.commands import export_webmap
+from epitransfer.stages.engine.results import has_dense_points
 from tests.support.browser import chromium, errors, opened
 from tests.support.flights import epitransfer
 from tests.support.servers.weight_server import running

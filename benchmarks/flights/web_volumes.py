@@ -15,12 +15,12 @@ from tempfile import TemporaryDirectory
 import numpy as np
 import shapely
 
-from pipeline.engine.errors import EmptyResultError
-from pipeline.engine.export_settings import GroundBase, VolumeBase
-from pipeline.engine.facts import require
-from pipeline.rasters.ortho.views import sample_points
-from stages.commands.run_volumes import measure_run
-from stages.runs.results import open_points
+from epitransfer.pipeline.core.errors import EmptyResultError
+from epitransfer.pipeline.core.export_settings import GroundBase, VolumeBase
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.products.rasters.ortho.views import sample_points
+from epitransfer.stages.commands.run_volumes import measure_run
+from epitransfer.stages.engine.results import open_points
 from tests.support.browser import chromium, opened
 from tests.support.web_page import WebPage
 

@@ -17,8 +17,8 @@ from scipy.spatial import KDTree
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.rules.suite import Figures, run_command
 from benchmarks.support.map_scores import stage_facts
-from pipeline.points.geoparquet import PointDataset
-from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 
 PARTS = {"whole": slice(None), "first": slice(80), "second": slice(80, 160), "third": slice(160, None)}
 _RADIUS_M, _FEWEST_POINTS = 2.5, 8

@@ -30,12 +30,12 @@ from benchmarks.flights.flights_table import (
     run_afresh,
 )
 from benchmarks.support.map_scores import find_parts, read_views
-from pipeline.engine.tables import read_table
-from pipeline.evaluation.reference import FrameDepthImage
-from pipeline.flight import Flight
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.robust_fit import best_rotation
-from pipeline.readers.lidar.depth_images import read_depth_image
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.robust_fit import best_rotation
+from epitransfer.pipeline.inputs.readers.lidar.depth_images import read_depth_image
+from epitransfer.pipeline.score.reference import FrameDepthImage
 from tests.support.files.tag_damages import EditedPhoto
 
 _DEFAULT_FLIGHTS = ("weedon", "h20t", "chia", "lewis", "sheffield", "seneca", "swindale", "kitti", "euroc")

@@ -15,15 +15,15 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from pipeline.classes.codes import PointClass
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.work import Work
-from pipeline.geometry.arrays import AnyArray, Floats
-from pipeline.rasters.grid import Grid
-from pipeline.rasters.gridding import fill_gaps, good_points, resample
-from pipeline.rasters.surface import Surface
-from stages.runs.results import open_points
-from stages.runs.surfaces import open_classes, open_surface
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats
+from epitransfer.pipeline.core.points.class_codes import PointClass
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.rasters.grid import Grid
+from epitransfer.pipeline.products.rasters.gridding import fill_gaps, good_points, resample
+from epitransfer.pipeline.products.rasters.surface import Surface
+from epitransfer.stages.engine.results import open_points
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.surfaces import open_classes, open_surface
 from tests.support.flights import epitransfer
 
 _CELL_M, _FARTHEST_CELLS, _SMOOTH_CELLS = 0.25, 60, 20.0

@@ -16,11 +16,11 @@ from scipy.spatial.transform import Rotation
 from benchmarks.flights.euroc_scan import UNITS_PER_M
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.jobs.lab_bags import write_euroc_bag, write_kitti_bag
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.geodesy.vertical_datums import Geoid
-from pipeline.simulation.flight import FIRST_EXPOSURE
-from pipeline.simulation.indoor_example import write_indoor
-from pipeline.simulation.site import ORIGIN
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geodesy.vertical_datums import Geoid
+from epitransfer.pipeline.example.flight import FIRST_EXPOSURE
+from epitransfer.pipeline.example.indoor_example import write_indoor
+from epitransfer.pipeline.example.site import ORIGIN
 from tests.support.files.lidar_files import write_tile
 from tests.support.flights import epitransfer, write_small_flight
 from tests.support.real_data import shared_folder

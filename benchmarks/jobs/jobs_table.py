@@ -15,11 +15,11 @@ from pathlib import Path
 
 from benchmarks.jobs.job_inputs import list_jobs
 from benchmarks.support.measured import measured
-from pipeline.engine.assessment import assess
-from pipeline.engine.facts import Estimate, require
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.verdict import judge_run
-from stages.runs.registry import STAGES
+from epitransfer.pipeline.core.facts import Estimate, require
+from epitransfer.pipeline.quality.assessment import assess
+from epitransfer.pipeline.quality.verdict import judge_run
+from epitransfer.stages.engine.registry import STAGES
+from epitransfer.stages.engine.run_folder import RunFolder
 
 _COLUMNS = (
     "job",

@@ -12,8 +12,8 @@ from scipy.spatial.transform import Rotation
 
 from benchmarks.flights import euroc_scan, kitti_scans
 from benchmarks.flights.flight_data import CACHE
-from pipeline.geometry.arrays import Floats
-from pipeline.readers.photos.camera_intrinsics import read_calibration
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import read_calibration
 from tests.support.files import driver_bags as bags
 
 # By the calibration of the set. The IMU lies beside the camera, so Kalibr's transform is not this mount.

@@ -6,7 +6,7 @@ import pytest
 
 from benchmarks.jobs.job_inputs import list_small_jobs
 from benchmarks.jobs.jobs_table import describe_run
-from pipeline.engine.run_folder import RunFolder
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.flights import epitransfer
 from tests.support.scenes.everyday_jobs import render_grid
 

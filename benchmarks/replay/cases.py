@@ -7,10 +7,14 @@ from dataclasses import replace
 
 import numpy as np
 
-from pipeline.flight import rank_by_capture
-from pipeline.geometry.rotations import quaternion_from_rotation, rotation_from_quaternion, rotation_from_vector
-from pipeline.georeferencing._logged_flight import Frame, LoggedFlight, PositionSource
-from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, CameraCalibration
+from epitransfer.pipeline.core.flight import rank_by_capture
+from epitransfer.pipeline.core.geometry.rotations import (
+    quaternion_from_rotation,
+    rotation_from_quaternion,
+    rotation_from_vector,
+)
+from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight, PositionSource
+from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, CameraCalibration
 
 _Frames = list[Frame]
 _NO_POSITION = np.full(3, np.nan)

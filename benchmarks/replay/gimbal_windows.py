@@ -24,8 +24,8 @@ from scipy.spatial.transform import Rotation
 
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.rules.suite import run_command
-from pipeline.engine.executors import limit_threads
-from pipeline.orientation.options import ALL_RULES, OrientationOptions
+from epitransfer.pipeline.core.workers.executors import limit_threads
+from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
 
 _PLACE = ["east_m", "north_m", "up_m"]
 _LARGEST_OFFSET_M = 5.0

@@ -20,10 +20,10 @@ from benchmarks.flights.flight_data import CACHE, FLIGHTS, PROJECT
 from benchmarks.flights.small_sets import write_copy
 from benchmarks.rules.suite import run_command
 from benchmarks.support.photo_sets import shared_folder
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
-from pipeline.steps import ingest
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.ingest import step as ingest
 from tests.support.files.tag_damages import write_damaged
 from tests.support.flights import SMALL
 from tests.support.scenes.repeated_rows import FLYING_M, Positions, Rows

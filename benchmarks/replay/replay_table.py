@@ -24,8 +24,8 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from pipeline.engine.executors import limit_threads
-from pipeline.engine.verdict import Verdict
+from epitransfer.pipeline.core.workers.executors import limit_threads
+from epitransfer.pipeline.quality.verdict import Verdict
 
 limit_threads()
 
@@ -37,7 +37,6 @@ from tests.support.real_data import shared_folder  # noqa: E402
 
 _Figures = Mapping[str, float]
 _GROUPS = {"real": REAL, "rendered": RENDERED, "rows": ROWS}
-_PACKAGES = ("pipeline", "schemas", "stages", "benchmarks", "tests", "workflows")
 # An error has grown if it does so by this factor, and by this much in per cent: less is the noise of the truth.
 _WORSE, _LEAST_CHANGE = 1.1, 0.02
 
@@ -71,7 +70,7 @@ def _replay_commit(commit: str, cases: Sequence[str], out: Path, jobs: int) -> d
     code = _find_commit(commit, out)
     kept = code / "figures.json"
     if not code.exists():
-        with tarfile.open(fileobj=io.BytesIO(_git("archive", commit, *_PACKAGES))) as archive:
+        with tarfile.open(fileobj=io.BytesIO(_git("archive", commit))) as archive:
             archive.extractall(code, filter="data")
         (code / CACHE.name).symlink_to(CACHE, target_is_directory=True)
         # Compiled loops whose source differs are ignored.
@@ -82,7 +81,7 @@ def _replay_commit(commit: str, cases: Sequence[str], out: Path, jobs: int) -> d
         for name in dict.fromkeys(case.partition(",")[0] for case in missing):
             open_set(name, out)
         words = ["-P", "-m", __spec__.name, *missing, "--out", str(out), "--jobs", str(jobs), "--save", str(kept)]
-        folders = {"PYTHONPATH": str(code), "EPITRANSFER_SHARED": str(shared_folder())}
+        folders = {"PYTHONPATH": f"{code}/src{os.pathsep}{code}", "EPITRANSFER_SHARED": str(shared_folder())}
         subprocess.run([sys.executable, *words], env=os.environ | folders, check=True)
     return _load(kept)
 

@@ -19,23 +19,23 @@ from filelock import FileLock
 from benchmarks.replay.cases import damage_log, select_photos
 from benchmarks.replay.photo_sets import TruePoses, open_set
 from benchmarks.rules.suite import run_command
-from pipeline.depth.estimation import label_parts
-from pipeline.engine.facts import require
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.stage import Context
-from pipeline.engine.tables import count_rows
-from pipeline.engine.verdict import Verdict
-from pipeline.engine.work import Work
-from pipeline.flight import camera_poses_from_table
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.poses import CameraPose
-from pipeline.geometry.robust_fit import best_rotation
-from pipeline.georeferencing._logged_flight import LoggedFlight
-from pipeline.orientation._lens_revision import OrientedFlight, reconstruct
-from pipeline.orientation.options import ALL_RULES, OrientationOptions
-from pipeline.orientation.view_graph import ViewGraph
-from pipeline.steps import ingest
-from pipeline.steps._recordings import Recordings, read_recordings
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.core.files.tables import count_rows
+from epitransfer.pipeline.core.flight import camera_poses_from_table
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.geometry.robust_fit import best_rotation
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.depth.estimation import label_parts
+from epitransfer.pipeline.ingest import step as ingest
+from epitransfer.pipeline.ingest.georeferencing.logged_flight import LoggedFlight
+from epitransfer.pipeline.ingest.orientation.lens_revision import OrientedFlight, reconstruct
+from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
+from epitransfer.pipeline.ingest.orientation.view_graph import ViewGraph
+from epitransfer.pipeline.ingest.recordings import Recordings, read_recordings
+from epitransfer.pipeline.quality.verdict import Verdict
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.stage import Context
 
 # A photo is joined wrongly if it is off by this share of the scene's distance, or its optical axis by this angle.
 _WRONG_SHARE, _WRONG_DEG = 0.15, 10.0

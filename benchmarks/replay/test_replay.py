@@ -7,7 +7,7 @@ from scipy.spatial.transform import Rotation
 from benchmarks.replay.photo_sets import TruePoses, is_available
 from benchmarks.replay.replay_table import is_worse
 from benchmarks.replay.scores import measure_errors, replay_case
-from pipeline.geometry.poses import CameraPose
+from epitransfer.pipeline.core.geometry.poses import CameraPose
 
 
 def test_one_wrong_photo_does_not_spoil_the_errors_of_the_others():

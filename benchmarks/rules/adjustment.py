@@ -20,7 +20,7 @@ from benchmarks.flights.wheat_targets import PARTS, measure_part
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from benchmarks.simulated.gnss_draws import measure_draws
 from benchmarks.support.map_scores import stage_facts
-from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
+from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from tests.support.scenes import free_flights
 from tests.support.scenes import refinement_scenes as scenes
 

@@ -16,16 +16,16 @@ import pyarrow as pa
 from benchmarks.flights.classified_tiles import SITES, classify_site, score_classes
 from benchmarks.flights.flight_data import PROJECT
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
-from pipeline.classes.class_map import build_classes
-from pipeline.classes.codes import NOISE, VEGETATION, PointClass
-from pipeline.classes.footprints import save_footprints
-from pipeline.classes.options import CLASS_OPTIONS, ClassOptions
-from pipeline.engine.layout import PRODUCTS
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.work import Work
-from pipeline.points.colours import measure_greenness
-from stages.runs.results import load_points
-from stages.runs.surfaces import open_surface
+from epitransfer.pipeline.core.files.layout import PRODUCTS
+from epitransfer.pipeline.core.points.class_codes import NOISE, VEGETATION, PointClass
+from epitransfer.pipeline.core.points.colours import measure_greenness
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.classes.class_map import build_classes
+from epitransfer.pipeline.products.classes.footprints import save_footprints
+from epitransfer.pipeline.products.classes.options import CLASS_OPTIONS, ClassOptions
+from epitransfer.stages.engine.results import load_points
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.surfaces import open_surface
 
 
 def _measure_tiles(site: str, options: ClassOptions, folder: Path) -> Figures:

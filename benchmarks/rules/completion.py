@@ -12,9 +12,9 @@ from unittest import mock
 
 from benchmarks.flights.point_quality import WRONG_BEYOND, compare_points, list_inputs
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
-from pipeline.depth._completion.options import COMPLETION_OPTIONS, CompletionOptions
-from pipeline.engine.rules import list_rules
-from pipeline.steps import depth
+from epitransfer.pipeline.core.rules import list_rules
+from epitransfer.pipeline.depth import step as depth
+from epitransfer.pipeline.depth.completion.options import COMPLETION_OPTIONS, CompletionOptions
 
 _WORST_QUALITY = 4
 

@@ -24,13 +24,13 @@ from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from benchmarks.simulated import dense_town
 from benchmarks.simulated.dense_truth import measured_rows
 from benchmarks.speed import dense_overlap
-from pipeline.depth.pair_depth import orient_pair
-from pipeline.flight import numpy_columns
-from pipeline.geometry.arrays import Bytes
-from pipeline.points.geoparquet import PointDataset
-from pipeline.stereo.depth_files import read_depth_map, read_sky
-from pipeline.stereo.options import DenseOptions
-from pipeline.stereo.pair_map import PairDepthMap, compute_pair_map
+from epitransfer.pipeline.core.files.depth_files import read_depth_map, read_sky
+from epitransfer.pipeline.core.flight import numpy_columns
+from epitransfer.pipeline.core.geometry.arrays import Bytes
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.depth.pair_depth import orient_pair
+from epitransfer.pipeline.products.stereo.options import DenseOptions
+from epitransfer.pipeline.products.stereo.pair_map import PairDepthMap, compute_pair_map
 from tests.support.flights import write_small_flight
 from tests.support.scenes.suburb import Plant, build_suburb, list_cameras, name_inputs, write_suburb
 

@@ -19,15 +19,15 @@ from benchmarks.flights.small_sets import judge_set, write_copy
 from benchmarks.replay.gimbal_windows import map_stretch
 from benchmarks.replay.scores import replay_case
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
-from pipeline.engine.errors import InputError
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.work import Work
-from pipeline.georeferencing.log_sources import read_sources
-from pipeline.georeferencing.log_streams import select_streams
-from pipeline.orientation.options import ALL_RULES, OrientationOptions
-from pipeline.orientation.timing.video_timing import align_videos
-from pipeline.orientation.view_graph import ViewGraph
-from stages import ingest
+from epitransfer.pipeline.core.errors import InputError
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.ingest.georeferencing.log_sources import read_sources
+from epitransfer.pipeline.ingest.georeferencing.log_streams import select_streams
+from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
+from epitransfer.pipeline.ingest.orientation.timing.video_timing import align_videos
+from epitransfer.pipeline.ingest.orientation.view_graph import ViewGraph
+from epitransfer.stages import ingest
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.files.flown_videos import FlownPath, write_flown_video, write_subtitles
 
 # Marks a planted link in the table of overlaps.

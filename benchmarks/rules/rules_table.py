@@ -13,14 +13,14 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from pipeline.engine.executors import limit_threads
+from epitransfer.pipeline.core.workers.executors import limit_threads
 
 limit_threads()
 
 import numpy as np  # noqa: E402 - after the threads are limited
 
 from benchmarks.rules.suite import Figures, Suite, Trial  # noqa: E402
-from pipeline.engine.rules import list_rules, turn_off  # noqa: E402
+from epitransfer.pipeline.core.rules import list_rules, turn_off  # noqa: E402
 
 SUITES = ("orientation", "adjustment", "completion", "dense", "classes")
 _HEADING = "| rule | what it does | limit set on | with it → without it |\n|---|---|---|---|"

@@ -13,7 +13,8 @@ from typing import Any
 from unittest import mock
 
 from benchmarks.support.measured import allow_unusable
-from stages.commands import app
+from epitransfer.stages.commands import app
+from epitransfer.stages.engine.registry import name_module
 
 Figures = Mapping[str, float]
 """Measured values by their names, such as {"bad %": 11.8}."""
@@ -53,7 +54,7 @@ def run_command(words: Sequence[str | Path], log: Path, **options: Any) -> int:
     output = io.StringIO()
     with ExitStack() as stack, redirect_stdout(output), redirect_stderr(output):
         for stage, record in options.items():
-            module = import_module(f"stages.{stage}")
+            module = import_module(name_module(stage))
             stack.enter_context(mock.patch.object(module, "run", partial(module.run, options=record)))
         code = app.run([*map(str, words), "--jobs", "1"])
     log.write_text(output.getvalue(), encoding="utf-8")

@@ -9,7 +9,7 @@ import pytest
 from benchmarks.flights.flight_data import PROJECT
 from benchmarks.rules.rules_table import SUITES, describe_rule, load_suite, measure_rules
 from benchmarks.rules.suite import Evidence, Suite, Trial
-from pipeline.engine.rules import list_rules, rule, turn_off
+from epitransfer.pipeline.core.rules import list_rules, rule, turn_off
 
 
 @dataclass(frozen=True)

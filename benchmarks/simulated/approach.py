@@ -13,15 +13,15 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-import epitransfer
 import numpy as np
 import pandas as pd
 from scipy.spatial.transform import Rotation
 
+import epitransfer
 from benchmarks.simulated.dense_town import CAMERA, SITE, render
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.poses import CameraPose
-from pipeline.simulation.site import enu_from_flight_axes
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.example.site import enu_from_flight_axes
 
 _CAMERA = CAMERA.resize(800, 600)
 _PHOTOS = 45

@@ -22,8 +22,8 @@ from filelock import FileLock
 from threadpoolctl import threadpool_limits
 
 from benchmarks.rules.suite import run_command
-from pipeline.engine.run_folder import RunFolder
-from pipeline.readers.flight_log import HeightSource
+from epitransfer.pipeline.inputs.readers.flight_log import HeightSource
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.scenes.autopilot_flights import FORMATS, LAYOUTS, CopterFlight, Equipment
 
 _SOURCES = (HeightSource.BAROMETER, HeightSource.RECEIVER, HeightSource.BAROMETER, HeightSource.RANGE_FINDER)

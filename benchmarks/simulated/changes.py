@@ -21,28 +21,28 @@ from pathlib import Path
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.config import resolve_configuration
-from pipeline.engine.digests import digest_file
-from pipeline.engine.executors import SerialExecutor, limit_threads
-from pipeline.engine.machine import usable_cores
-from pipeline.engine.progress import ProgressReporter
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.runner import run_stage
-from pipeline.engine.stage import Context
-from pipeline.engine.tables import read_table, write_table
-from pipeline.flight import camera_poses_from_table
-from pipeline.geodesy.enu import LOCAL_WORLD
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.matches import Matches
-from pipeline.geometry.poses import CameraPose
-from pipeline.matching.pair_matching import matches_table
-from pipeline.measuring.changes import compare_surfaces
-from pipeline.pairing import flight_distances
-from pipeline.points.geoparquet import PointDataset
-from pipeline.readers.photos.image_decoding import encode_png
-from pipeline.refinement.feature_tracks import PairInliers
-from schemas import CAMERAS, CLOCKS, FRAMES, PAIRS, TABLES, TRACKS
-from stages.runs.registry import CONFIG_MODELS, STAGES
+from epitransfer.pipeline.core.files.digests import digest_file
+from epitransfer.pipeline.core.files.tables import read_table, write_table
+from epitransfer.pipeline.core.flight import camera_poses_from_table
+from epitransfer.pipeline.core.geodesy.enu import LOCAL_WORLD
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.matches import Matches
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.progress import ProgressReporter
+from epitransfer.pipeline.core.workers.executors import SerialExecutor, limit_threads
+from epitransfer.pipeline.core.workers.machine import usable_cores
+from epitransfer.pipeline.inputs.readers.photos.image_decoding import encode_png
+from epitransfer.pipeline.match.pair_matching import matches_table
+from epitransfer.pipeline.pair.pairing import flight_distances
+from epitransfer.pipeline.products.measuring.changes import compare_surfaces
+from epitransfer.pipeline.refine.feature_tracks import PairInliers
+from epitransfer.schemas import CAMERAS, CLOCKS, FRAMES, PAIRS, TABLES, TRACKS
+from epitransfer.stages.engine.config import resolve_configuration
+from epitransfer.stages.engine.registry import CONFIG_MODELS, STAGES
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.runner import run_stage
+from epitransfer.stages.engine.stage import Context
 from tests.support.truth.flight_errors import HEIGHT_M, LENS, TRUE, Redraw, redraw
 from tests.support.truth.planted import pose_columns
 

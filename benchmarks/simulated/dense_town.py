@@ -23,16 +23,16 @@ from scipy.spatial import cKDTree
 from scipy.spatial.transform import Rotation
 
 from benchmarks.support.measured import measured
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
-from pipeline.points.geoparquet import PointDataset, coordinates
-from pipeline.simulation.renderer import Renderer, Shader, add_sensor_noise, camera_rays
-from pipeline.simulation.site import Site, enu_from_flight_axes
-from pipeline.simulation.solids import TOP, Building
-from pipeline.stereo.depth_files import depth_map_path, read_depth_map
+from epitransfer.pipeline.core.files.depth_files import depth_map_path, read_depth_map
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinates
+from epitransfer.pipeline.example.renderer import Renderer, Shader, add_sensor_noise, camera_rays
+from epitransfer.pipeline.example.site import Site, enu_from_flight_axes
+from epitransfer.pipeline.example.solids import TOP, Building
 
-PROGRAM = (sys.executable, "-c", "from stages.commands.app import main; main()")
+PROGRAM = (sys.executable, "-c", "from epitransfer.stages.commands.app import main; main()")
 EXACT = ("ingest.pose_sigma_m=0.001", "ingest.pose_sigma_deg=0.001", "refine.mode=none")
 SITE, CAMERA = Site.from_seed(3), Camera("pinhole", 1600, 1200, 1120.0, 1120.0, 799.5, 599.5)
 WRONG_BEYOND, NEAR_M = 0.01, 0.25

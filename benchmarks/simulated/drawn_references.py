@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 import numpy as np
 from threadpoolctl import threadpool_limits
 
-from pipeline.engine.progress import send_messages
+from epitransfer.pipeline.core.progress import send_messages
 from tests.support.truth.reference_outcomes import FAULTS, Outcome, judge_reference
 
 _MOST_SIGMAS = 3.0

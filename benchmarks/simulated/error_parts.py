@@ -19,12 +19,12 @@ from scipy.spatial import KDTree
 
 from benchmarks.flights import euroc_scan
 from benchmarks.flights.flight_data import CACHE
-from pipeline.engine.facts import require
-from pipeline.engine.run_folder import RunFolder
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.points.geoparquet import PointDataset
-from stages.runs.surfaces import load_transform
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.surfaces import load_transform
 from tests.support.scenes.autopilot_flights import CopterFlight
 from tests.support.truth.error_parts import list_moves, measure_parts
 

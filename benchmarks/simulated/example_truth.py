@@ -15,16 +15,16 @@ from pathlib import Path
 import numpy as np
 import pyarrow.parquet as pq
 
-from pipeline.engine._rounding import format_metres, format_share
-from pipeline.engine.assessment import assess
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.tables import read_table
-from pipeline.engine.terminal import align_columns, show
-from pipeline.evaluation.metrics import DELTA_BASE
-from pipeline.flight import selected_pairs
-from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
-from pipeline.report._accuracy_table import ROWS, tabulate_accuracy
-from stages.commands._summary import suggest_next, summarize_run
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import selected_pairs
+from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Floats
+from epitransfer.pipeline.core.terminal import align_columns, show
+from epitransfer.pipeline.products.report.accuracy_table import ROWS, tabulate_accuracy
+from epitransfer.pipeline.quality.assessment import assess
+from epitransfer.pipeline.quality.rounding import format_metres, format_share
+from epitransfer.pipeline.score.metrics import DELTA_BASE
+from epitransfer.stages.commands.summary import suggest_next, summarize_run
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.truth.error_parts import fit_similarity, remove_shared
 from tests.support.truth.flight_truth import LEGS, FlightTruth, configured
 from tests.support.truth.true_depths import MAX_RANGE_M, NAMES, Scored, clipped, scored

@@ -10,13 +10,13 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-import epitransfer
 import numpy as np
 import pandas as pd
 
+import epitransfer
 from benchmarks.simulated.dense_town import CAMERA, SITE, render
-from pipeline.geometry.poses import CameraPose
-from pipeline.simulation.flight import simulate_trajectory
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.example.flight import simulate_trajectory
 
 _HEIGHTS_M = (10, 15, 30, 60)
 _PHOTOS = 8

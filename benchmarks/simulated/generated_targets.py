@@ -16,12 +16,12 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from pipeline.engine.digests import digest_bytes
-from pipeline.engine.executors import limit_threads
-from pipeline.engine.work import Work
-from pipeline.flight import ImageFile
-from pipeline.marking.survey_marks import mark_survey
-from pipeline.report.marks_page import render_marks_page
+from epitransfer.pipeline.core.files.digests import digest_bytes
+from epitransfer.pipeline.core.flight import ImageFile
+from epitransfer.pipeline.core.workers.executors import limit_threads
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.marking.survey_marks import mark_survey
+from epitransfer.pipeline.products.report.marks_page import render_marks_page
 from tests.support.scenes.target_scenes import KINDS, write_target_scene
 
 _SIZES_PX, _BLUR_PX = (8, 12, 20, 35, 60), 3.0

@@ -21,17 +21,17 @@ import pandas as pd
 import pyarrow.parquet as pq
 
 from benchmarks.rules.suite import Figures, run_command
-from pipeline.flight import Flight
-from pipeline.geometry.arrays import Floats
-from pipeline.refinement.feature_tracks import PairInliers, TrackShard
-from pipeline.refinement.flight.bundle_adjustment import AdjustmentInputs, adjust_flight
-from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
-from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
-from pipeline.simulation.example import SyntheticFlight
-from pipeline.simulation.flight import FORWARD, NO_ERRORS, Trajectory, simulate_trajectory
-from pipeline.simulation.renderer import CAMERA
-from pipeline.simulation.site import FLIGHT_HEADING_RAD, Site, enu_from_flight_axes
-from pipeline.steps import _refine_modes
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.example.example import SyntheticFlight
+from epitransfer.pipeline.example.flight import FORWARD, NO_ERRORS, Trajectory, simulate_trajectory
+from epitransfer.pipeline.example.renderer import CAMERA
+from epitransfer.pipeline.example.site import FLIGHT_HEADING_RAD, Site, enu_from_flight_axes
+from epitransfer.pipeline.refine import refine_modes
+from epitransfer.pipeline.refine.feature_tracks import PairInliers, TrackShard
+from epitransfer.pipeline.refine.flight.bundle_adjustment import AdjustmentInputs, adjust_flight
+from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
+from epitransfer.pipeline.refine.flight.refined_flight import RefinedFlight, covisible_pairs
 from tests.support.shortcuts import refine_flight
 from tests.support.truth.flight_errors import Redraw, compare_depths
 from tests.support.truth.flight_truth import FlightTruth
@@ -77,7 +77,7 @@ def _load_flight(name: str, folder: Path) -> tuple[Redraw, list[TrackShard], Flo
         given.append((inputs.log, [TrackShard.of(shard.load()) for shard in inputs.tracks if shard.frames]))
         return adjust_flight(inputs, *more)
 
-    with mock.patch.object(_refine_modes, "adjust_flight", keep_inputs):
+    with mock.patch.object(refine_modes, "adjust_flight", keep_inputs):
         run_command(["run", "--out", run, "--from", "refine", "--to", "refine"], folder / "log")
     (log, tracks), truth, matches, depths = given[0], FlightTruth(folder / "truth"), [], []
     for pair in log.spread_pairs():

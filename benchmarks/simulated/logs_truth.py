@@ -17,10 +17,10 @@ from pathlib import Path
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.tables import read_table
-from pipeline.flight import Flight, camera_poses_from_table, numpy_columns
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.geometry.arrays import Floats
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import Flight, camera_poses_from_table, numpy_columns
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geometry.arrays import Floats
 from tests.support.files.flight_logs import BAGS, time_errors, true_times, write_logs
 
 METHOD = "epitransfer"
@@ -53,7 +53,7 @@ def made(workflow: Path, run: Path, options: Sequence[str] = ()) -> None:
     command = [
         sys.executable,
         "-c",
-        "from stages.commands.app import main; main()",
+        "from epitransfer.stages.commands.app import main; main()",
         "run",
         str(workflow),
         "--out",

@@ -17,12 +17,12 @@ from pathlib import Path
 
 import numpy as np
 
-from pipeline.engine.tables import read_table
-from pipeline.flight import Flight, numpy_columns, split_by_pair
-from pipeline.geometry.arrays import AnyArray, Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.simulation.site import GROUND, enu_from_flight_axes
-from pipeline.simulation.solids import TOP
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import Flight, numpy_columns, split_by_pair
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.example.site import GROUND, enu_from_flight_axes
+from epitransfer.pipeline.example.solids import TOP
 from tests.support.scenes.lawn import HALL_INDEX, LAWN_M, Crown, lawn_site, write_lawn
 from tests.support.truth.flight_truth import FlightTruth, reprojection_errors
 

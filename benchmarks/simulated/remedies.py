@@ -20,8 +20,8 @@ import pandas as pd
 from PIL import Image
 
 from benchmarks.flights.without_positions import write_bare_copy
-from pipeline.engine.findings import Doubt
-from pipeline.simulation.site import UNDULATION_M
+from epitransfer.pipeline.example.site import UNDULATION_M
+from epitransfer.pipeline.quality.findings import Doubt
 from tests.support.files.lidar_files import write_tile
 from tests.support.flights import SMALL, change_manifest, epitransfer
 from tests.support.scenes.survey_photos import write_survey

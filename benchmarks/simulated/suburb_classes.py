@@ -16,8 +16,8 @@ import pyarrow.parquet as pq
 import pyogrio
 import shapely
 
-from pipeline.classes.codes import PointClass
-from pipeline.geometry.arrays import Ints
+from epitransfer.pipeline.core.geometry.arrays import Ints
+from epitransfer.pipeline.core.points.class_codes import PointClass
 from tests.support.flights import epitransfer
 from tests.support.scenes.suburb import build_suburb, label_points, list_plans, write_suburb
 

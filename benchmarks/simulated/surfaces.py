@@ -24,23 +24,23 @@ import shapely
 
 from benchmarks.simulated.changes import Site as GentleSite
 from benchmarks.simulated.changes import fly
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.tables import read_table
-from pipeline.engine.work import Work
-from pipeline.flight import relative_poses_from_table
-from pipeline.geodesy.crs import CrsTransform
-from pipeline.geometry.arrays import Floats
-from pipeline.measuring.areas import Area
-from pipeline.measuring.volume import ScaleErrors, measure_each
-from pipeline.points.geoparquet import PointDataset
-from pipeline.rasters.grid import Grid
-from pipeline.rasters.gridding import PointCells
-from pipeline.rasters.surface import cell_size
-from pipeline.rasters.terrain import build_terrain
-from pipeline.simulation.site import UNDULATION_M, Site
-from pipeline.simulation.solids import Building
-from stages.runs.results import has_dense_points, open_points
-from stages.runs.surfaces import open_surface
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import relative_poses_from_table
+from epitransfer.pipeline.core.geodesy.crs import CrsTransform
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.example.site import UNDULATION_M, Site
+from epitransfer.pipeline.example.solids import Building
+from epitransfer.pipeline.products.measuring.areas import Area
+from epitransfer.pipeline.products.measuring.volume import ScaleErrors, measure_each
+from epitransfer.pipeline.products.rasters.grid import Grid
+from epitransfer.pipeline.products.rasters.gridding import PointCells
+from epitransfer.pipeline.products.rasters.surface import cell_size
+from epitransfer.pipeline.products.rasters.terrain import build_terrain
+from epitransfer.stages.engine.results import has_dense_points, open_points
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.surfaces import open_surface
 from tests.support.flights import epitransfer
 from tests.support.scenes import terrain_scenes
 from tests.support.scenes.park import Park

@@ -18,8 +18,8 @@ import numpy as np
 import rasterio
 from rasterio.transform import rowcol
 
-from pipeline.engine.executors import limit_threads
-from pipeline.engine.progress import send_messages
+from epitransfer.pipeline.core.progress import send_messages
+from epitransfer.pipeline.core.workers.executors import limit_threads
 from tests.support.scenes.warm_field import STRIPS, WarmField
 
 # The sigma of each, K; for the gradient, K/m.

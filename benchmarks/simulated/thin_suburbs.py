@@ -18,13 +18,13 @@ import shapely
 from scipy.ndimage import distance_transform_edt
 
 from benchmarks.simulated.surfaces import measure, show
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.work import Work
-from pipeline.geometry.arrays import Floats, Ints
-from pipeline.rasters.grid import Grid
-from pipeline.simulation.site import Site
-from stages.runs.results import open_points
-from stages.runs.surfaces import open_surface
+from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.example.site import Site
+from epitransfer.pipeline.products.rasters.grid import Grid
+from epitransfer.stages.engine.results import open_points
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.surfaces import open_surface
 from tests.support.flights import epitransfer
 from tests.support.scenes.suburb import FLYING_M, build_suburb, list_plans, name_inputs, write_suburb
 

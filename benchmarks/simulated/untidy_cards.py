@@ -9,7 +9,7 @@ import argparse
 import sys
 from concurrent.futures import ProcessPoolExecutor
 
-from pipeline.engine.executors import limit_threads
+from epitransfer.pipeline.core.workers.executors import limit_threads
 
 limit_threads()
 

@@ -19,16 +19,16 @@ from tempfile import TemporaryDirectory
 import numpy as np
 import pandas as pd
 
-from pipeline.engine.facts import require
-from pipeline.engine.run_folder import RunFolder
-from pipeline.points.geoparquet import PointDataset
-from pipeline.rasters.grid import Grid
-from pipeline.rasters.placed_photos import place_photos
-from pipeline.report.web_cloud import CloudSource, write_cloud
-from pipeline.report.web_layers import WebLayers
-from pipeline.report.web_pages import FILES, describe_map, write_scripts
-from stages.commands.run_volumes import load_scale_errors
-from stages.runs.surfaces import load_posed_photos, load_transform
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.products.rasters.grid import Grid
+from epitransfer.pipeline.products.rasters.placed_photos import place_photos
+from epitransfer.pipeline.products.report.web_cloud import CloudSource, write_cloud
+from epitransfer.pipeline.products.report.web_layers import WebLayers
+from epitransfer.pipeline.products.report.web_pages import FILES, describe_map, write_scripts
+from epitransfer.stages.commands.run_volumes import load_scale_errors
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.surfaces import load_posed_photos, load_transform
 from tests.support.browser import chromium, opened
 from tests.support.scenes.autopilot_flights import CopterFlight
 from tests.support.web_cloud import compare_offsets, draw_pairs
@@ -60,7 +60,9 @@ def main() -> None:
     flights = json.loads((options.out / "rows.json").read_text(encoding="utf-8"))
     found = defaultdict(list)
     with opened(require(chromium())) as tab:
-        tab.value((resources.files("pipeline.report") / "web_offsets.js").read_text(encoding="utf-8"))
+        tab.value(
+            (resources.files("epitransfer.pipeline.products.report") / "web_offsets.js").read_text(encoding="utf-8")
+        )
         for row in [one for one in flights if not one["exit"] and one["seed"] % _SITES][:: options.every]:
             run, (seed, number) = options.out / str(row["seed"]) / "run", divmod(row["seed"], _PER_SEED)
             off_m, _ = CopterFlight.fly(row["layout"], _SITES * seed + number % _SITES).measure_errors(run)

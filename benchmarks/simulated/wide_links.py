@@ -10,8 +10,8 @@ import numpy as np
 import pandas as pd
 
 from benchmarks.rules.suite import run_command
-from pipeline.engine.run_folder import RunFolder
-from pipeline.steps import _refine_modes
+from epitransfer.pipeline.refine import refine_modes
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.scenes.wide_links import LAYOUTS, LENS, measure_errors, write_flight
 
 
@@ -40,7 +40,7 @@ def main() -> None:
         for seed in options.seeds:
             folder = options.out / f"{layout}{seed}"
             words = ["run", *write_flight(folder, layout, seed), "--out", folder / "run", "--to", "fuse"]
-            with mock.patch.object(_refine_modes, "find_lost_ties", return_value=[]):
+            with mock.patch.object(refine_modes, "find_lost_ties", return_value=[]):
                 run_command([*words, "--from", "ingest"], folder / "log")
             rows[layout, "without", seed] = _measure(folder / "run", layout, seed)
             run_command([*words, "--from", "refine"], folder / "log")

@@ -21,14 +21,14 @@ from tempfile import TemporaryDirectory
 import numpy as np
 from scipy.interpolate import CubicSpline
 
-from pipeline.flight import Flight, FramePair
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.matches import MatchRays
-from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
-from pipeline.geometry.rotations import enu_from_cam
-from pipeline.refinement.feature_tracks import PairInliers, TrackShard, tracks_by_ref
-from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
+from epitransfer.pipeline.core.flight import Flight, FramePair
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.matches import MatchRays
+from epitransfer.pipeline.core.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
+from epitransfer.pipeline.core.geometry.rotations import enu_from_cam
+from epitransfer.pipeline.refine.feature_tracks import PairInliers, TrackShard, tracks_by_ref
+from epitransfer.pipeline.refine.flight.refined_flight import RefinedFlight, covisible_pairs
 from tests.support.shortcuts import refine_flight
 
 FRAMES, PER_STRIP, STEP_M, BESIDE_M, ABOVE_M, SPEED_M_S = 2000, 100, 8.0, 25.0, 60.0, 4.0

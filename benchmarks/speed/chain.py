@@ -11,14 +11,13 @@ import argparse
 import json
 import shutil
 import statistics
-import subprocess
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from benchmarks.flights.flight_data import CACHE, PROJECT
 from benchmarks.flights.flights_table import decoding_seconds
 from benchmarks.speed.two_processes import read_timings
-from benchmarks.support.earlier_commits import call_python, check_out
+from benchmarks.support.earlier_commits import call_python, check_out, compile_code
 from benchmarks.support.measured import measured
 
 CHAIN = {
@@ -78,8 +77,7 @@ def _try(source: Path, flight: str, record: Path, *, keep: bool) -> Trial:
     run = record.with_name(record.stem.rpartition("-")[0])
     if not (keep and record.exists()):
         shutil.rmtree(run, ignore_errors=True)
-        compile_loops = "from stages.commands import workers; workers.compile_all()"
-        subprocess.run([*call_python(source), "-c", compile_loops], check=True)
+        compile_code(source)
         record.write_text(json.dumps(asdict(run_chain(source, flight, run, CHAIN))), encoding="utf-8")
     return Trial(**json.loads(record.read_text(encoding="utf-8")))
 

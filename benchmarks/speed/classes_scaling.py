@@ -16,12 +16,12 @@ from tempfile import TemporaryDirectory
 
 import numpy as np
 
-from pipeline.classes.class_map import build_classes
-from pipeline.classes.footprints import save_footprints
-from pipeline.engine.executors import limit_threads
-from pipeline.engine.work import Work
-from pipeline.rasters.surface import Surface
-from pipeline.rasters.terrain import build_terrain
+from epitransfer.pipeline.core.workers.executors import limit_threads
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.classes.class_map import build_classes
+from epitransfer.pipeline.products.classes.footprints import save_footprints
+from epitransfer.pipeline.products.rasters.surface import Surface
+from epitransfer.pipeline.products.rasters.terrain import build_terrain
 from tests.support.scenes.village_points import SIZE_M, make_village, write_village
 
 ROWS = 3

@@ -19,10 +19,15 @@ from scipy.spatial.transform import Rotation
 
 from benchmarks.simulated import dense_town
 from benchmarks.support.measured import measured
-from pipeline.geometry.poses import CameraPose
-from pipeline.simulation.renderer import camera_rays
-from pipeline.simulation.site import enu_from_flight_axes
-from pipeline.stereo.depth_files import depth_map_path, local_sigma_path, read_depth_map, read_local_sigma
+from epitransfer.pipeline.core.files.depth_files import (
+    depth_map_path,
+    local_sigma_path,
+    read_depth_map,
+    read_local_sigma,
+)
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.example.renderer import camera_rays
+from epitransfer.pipeline.example.site import enu_from_flight_axes
 
 CAMERA = dense_town.CAMERA.resize(800, 600)
 # Percent along the strips, and across them.

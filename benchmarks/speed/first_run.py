@@ -69,8 +69,9 @@ def main(photos: Path, jobs: int, repeats: int, work: Path) -> None:
             earlier, "from stages import app; app.main()", "import stages.workers", ("benchmarks/example_truth.py",)
         ),
         Version(
-            root, "from stages.commands import app; app.main()",
-            "from stages.commands import workers; workers.compile_all()", ("-m", "benchmarks.simulated.example_truth"),
+            root, "from epitransfer.stages.commands import app; app.main()",
+            "from epitransfer.stages.commands import workers; workers.compile_all()",
+            ("-m", "benchmarks.simulated.example_truth"),
         ),
     )  # fmt: skip
     # As pip does.

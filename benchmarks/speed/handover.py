@@ -1,4 +1,4 @@
-"""What the main process spends on workers and threads. These are the constants of `pipeline.engine.timing`."""
+"""What the main process spends on workers and threads. These are the constants of `workers/timing.py`."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import numpy as np
 
-from pipeline.engine._threads import Step, Threads
-from pipeline.engine.executors import ProcessExecutor
+from epitransfer.pipeline.core.workers.executors import ProcessExecutor
+from epitransfer.pipeline.core.workers.threads import Step, Threads
 
 _COUNT = 2000
 _BYTES = 1_000_000
@@ -28,7 +28,7 @@ def _measure(call: Callable[[], object]) -> float:
 
 def _start_workers() -> None:
     with ProcessExecutor(_WORKERS) as executor:
-        executor.prepare("stages.depth")
+        executor.prepare("epitransfer.stages.depth")
 
 
 def main() -> None:
@@ -36,7 +36,7 @@ def main() -> None:
     _start_workers()
     print(f"start of a worker: {_measure(_start_workers) / _WORKERS:.1e} s")
     with ProcessExecutor(2) as executor:
-        executor.prepare("stages.depth")
+        executor.prepare("epitransfer.stages.depth")
         print(f"shard: {_measure(lambda: list(executor.map(abs, range(_COUNT)))) / _COUNT:.1e} s")
         print(f"byte: {_measure(lambda: list(executor.map(np.ones, [_BYTES // 8] * 100))) / (100 * _BYTES):.1e} s")
     print(f"step of a thread: {_measure(lambda: Threads(2).run([Step([])] * _COUNT)) / _COUNT:.1e} s")

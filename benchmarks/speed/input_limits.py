@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
-from pipeline.engine.errors import EpiTransferError
+from epitransfer.pipeline.core.errors import EpiTransferError
 from tests.support.files.limit_trials import TRIALS, LimitTrial
 
 MEMORY_BYTES = 2 << 30

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from pipeline.engine.executors import limit_threads
+from epitransfer.pipeline.core.workers.executors import limit_threads
 
 # Before numpy is imported: its thread pools are sized then.
 limit_threads()
@@ -18,10 +18,10 @@ limit_threads()
 import cv2  # noqa: E402
 import numpy as np  # noqa: E402
 
-from pipeline.geometry.arrays import Floats  # noqa: E402
-from pipeline.geometry.poses import MeasuredPose, PoseSigmas, RelativePose, relative_pose  # noqa: E402
-from pipeline.geometry.rotations import enu_from_cam  # noqa: E402
-from pipeline.geometry.transfer import VirtualView, transfer_depths, transfer_depths_with_sigma  # noqa: E402
+from epitransfer.pipeline.core.geometry.arrays import Floats  # noqa: E402
+from epitransfer.pipeline.core.geometry.poses import MeasuredPose, PoseSigmas, RelativePose, relative_pose  # noqa: E402
+from epitransfer.pipeline.core.geometry.rotations import enu_from_cam  # noqa: E402
+from epitransfer.pipeline.core.geometry.transfer import VirtualView, transfer_depths, transfer_depths_with_sigma  # noqa: E402
 
 POINTS, ROUNDS = 200_000, 11
 FOCAL_PX, SIGMA_PX = 1120.0, 0.5

@@ -16,7 +16,7 @@ import cv2
 import numpy as np
 
 from benchmarks.support.measured import measured
-from pipeline.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.cameras import Camera
 from tests.support.files import driver_bags as bags
 
 _LENS, _WALL_M, _SPEED_M_S = Camera("pinhole", 848, 480, 600.0, 600.0, 423.5, 239.5), 3.0, 0.057

@@ -16,8 +16,8 @@ import numpy as np
 import pyarrow as pa
 
 from benchmarks.support.measured import measured
-from pipeline.points.geoparquet import coordinates, tile_table, write_dataset
-from stages.runs.results import open_points
+from epitransfer.pipeline.core.points.geoparquet import coordinates, tile_table, write_dataset
+from epitransfer.stages.engine.results import open_points
 
 _FLIGHTS, _POINTS, _TRIALS = 200, 100_000, 3
 

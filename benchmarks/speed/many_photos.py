@@ -25,13 +25,13 @@ import pyarrow.parquet as pq
 from benchmarks.flights.without_positions import fit_similarity, write_bare_copy
 from benchmarks.speed.chain import CHAIN, list_files
 from benchmarks.speed.estimates import estimate_run, folder_megabytes, measure_disk
-from pipeline.engine.executors import local_executor
-from pipeline.flight import camera_poses_from_table, numpy_columns
-from pipeline.simulation.example import SyntheticFlight, logged_pose, new_folder
-from pipeline.simulation.flight import ALL_ERRORS, FORWARD, Trajectory, frame_id
-from pipeline.simulation.photos import save_photo
-from pipeline.simulation.renderer import CAMERA, Renderer, Shader, add_sensor_noise, camera_rays
-from pipeline.simulation.site import COMPOUND_CRS, UNDULATION_M, Hill, Site, Terrain, grid_from_enu
+from epitransfer.pipeline.core.flight import camera_poses_from_table, numpy_columns
+from epitransfer.pipeline.core.workers.executors import local_executor
+from epitransfer.pipeline.example.example import SyntheticFlight, logged_pose, new_folder
+from epitransfer.pipeline.example.flight import ALL_ERRORS, FORWARD, Trajectory, frame_id
+from epitransfer.pipeline.example.photos import save_photo
+from epitransfer.pipeline.example.renderer import CAMERA, Renderer, Shader, add_sensor_noise, camera_rays
+from epitransfer.pipeline.example.site import COMPOUND_CRS, UNDULATION_M, Hill, Site, Terrain, grid_from_enu
 
 ABOVE_M, STEP_M, BESIDE_M, INTERVAL_S = 60.0, 16.0, 30.0, 2.0
 HILLS, COMPASS_SIGMA_DEG, SEED = 20, 20.0, 7

@@ -18,18 +18,18 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from benchmarks.support.measured import peak_memory_mib
-from pipeline.engine.executors import limit_threads
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.work import Work
-from pipeline.exports.formats import find_format
-from pipeline.flight import Flight
-from pipeline.geometry.arrays import Floats
-from pipeline.meshes.model import build_mesh
-from pipeline.points.geoparquet import PointDataset
-from pipeline.points.reprojection import points_transform
-from pipeline.rasters.surface import Surface
-from stages.runs.mesh_inputs import load_mesh_inputs
-from stages.runs.results import open_points
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.points.reprojection import points_transform
+from epitransfer.pipeline.core.workers.executors import limit_threads
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.exports.formats import find_format
+from epitransfer.pipeline.products.meshes.model import build_mesh
+from epitransfer.pipeline.products.rasters.surface import Surface
+from epitransfer.stages.engine.mesh_inputs import load_mesh_inputs
+from epitransfer.stages.engine.results import open_points
+from epitransfer.stages.engine.run_folder import RunFolder
 
 
 class RepeatedPoints(PointDataset):

@@ -17,8 +17,8 @@ from statistics import median
 from benchmarks.flights.flight_data import PROJECT
 from benchmarks.support.earlier_commits import call_python, check_out
 from benchmarks.support.measured import measured
-from pipeline.simulation.example import write_example
-from pipeline.simulation.renderer import CAMERA
+from epitransfer.pipeline.example.example import write_example
+from epitransfer.pipeline.example.renderer import CAMERA
 
 _WORKFLOW = (
     '[ingest]\n[pair]\n[match]\n[refine]\n[depth]\n[fuse]\n[report]\n[export]\nfiles = [{ to = "points.laz" }]\n'

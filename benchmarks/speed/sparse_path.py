@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import json
 import shutil
-import subprocess
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -20,7 +19,7 @@ import pyarrow.dataset as ds
 from benchmarks.flights.flight_data import CACHE, PROJECT
 from benchmarks.flights.flights_table import decoding_seconds, measure_colmap
 from benchmarks.speed.two_processes import read_timings
-from benchmarks.support.earlier_commits import call_python, check_out
+from benchmarks.support.earlier_commits import call_python, check_out, compile_code
 from benchmarks.support.measured import measured
 
 _FLIGHTS = ("weedon", "chia", "river", "campus")
@@ -33,13 +32,6 @@ _STEPS = {
     "fuse": ("fuse",),
     "report": ("surface", "report"),
 }
-_PREPARE = """
-import compileall, pathlib, stages
-from stages.commands import workers
-compileall.compile_dir(pathlib.Path(stages.__file__).parent, quiet=1)
-compileall.compile_dir(pathlib.Path(stages.__file__).parents[1] / "pipeline", quiet=1)
-workers.load_kernels(["ingest", "match", "refine", "depth", "fuse", "report"], 1)
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +119,7 @@ def main() -> None:
     out = options.out.absolute()
     sources = {"before": check_out(options.against, out / options.against), "now": PROJECT}
     for source in sources.values():
-        subprocess.run([*call_python(source), "-c", _PREPARE], check=True)
+        compile_code(source)
 
     columns = ["CPU s", "ratio (of each trial)", "MiB", "points of quality 1 to 3", *["of COLMAP"] * options.colmap]
     print(f"| {options.against}; now | {' | '.join(columns)} |\n|{'---|' * (len(columns) + 1)}")

@@ -17,7 +17,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from benchmarks.support.measured import measured
-from pipeline.exports.records import ExportRecords
+from epitransfer.pipeline.products.exports.records import ExportRecords
 
 # What each file of `benchmarks.speed.chain` waits for; the products and the report wait for the surface.
 _NEEDS = {
@@ -81,7 +81,9 @@ if __name__ == "__main__":
     if not sys.argv[1:]:
         sys.exit(__doc__)
     # The first run must not pay for compiling.
-    subprocess.run([sys.executable, "-c", "from stages.commands import workers; workers.compile_all()"], check=True)
+    subprocess.run(
+        [sys.executable, "-c", "from epitransfer.stages.commands import workers; workers.compile_all()"], check=True
+    )
     one, two = (seconds(sys.argv[1:], jobs) for jobs in (1, 2))
     print("| | one process, s | two, s | ratio |\n|---|---|---|---|")
     for name, one_s in one.items():

@@ -19,13 +19,13 @@ import cv2
 import numpy as np
 
 from benchmarks.support.measured import peak_memory_mib
-from pipeline.engine.executors import limit_threads
-from pipeline.engine.work import Work
-from pipeline.exports.formats import find_format
-from pipeline.geodesy.crs import output_transform
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.rasters.geotiff import Band, RasterTile, write_cog
-from pipeline.rasters.grid import Grid
+from epitransfer.pipeline.core.geodesy.crs import output_transform
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.workers.executors import limit_threads
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.exports.formats import find_format
+from epitransfer.pipeline.products.rasters.geotiff import Band, RasterTile, write_cog
+from epitransfer.pipeline.products.rasters.grid import Grid
 
 TRANSFORM = output_transform("auto", EnuFrame(47.0, 8.0, 400.0), "ellipsoidal")
 TILE_CELLS = 1024
@@ -55,7 +55,7 @@ def convert(path: Path) -> str:
 
 def write_web_tiles(orthophoto: Path) -> str:
     """As `convert`, for the tiles of the web map."""
-    from pipeline.report.web_layers import WebLayers  # noqa: PLC0415 - its memory must not count for the others
+    from epitransfer.pipeline.products.report.web_layers import WebLayers  # noqa: PLC0415 - its memory must not count for the others
 
     limit_threads()
     with TemporaryDirectory(dir=orthophoto.parent) as folder:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import AnyArray, Bytes, Floats
-from pipeline.stereo.sweep import GreyView
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bytes, Floats
+from epitransfer.pipeline.products.stereo.sweep import GreyView
 
 
 def match_rectified(left: Bytes, right: Bytes, least_px: float, most_px: float, mode: int) -> AnyArray:

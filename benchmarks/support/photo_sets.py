@@ -8,7 +8,7 @@ from pathlib import Path
 
 import numpy as np
 
-from pipeline.geometry.rotations import quaternion_from_rotation
+from epitransfer.pipeline.core.geometry.rotations import quaternion_from_rotation
 from tests.support import real_data
 
 PROJECT = Path(__file__).resolve().parents[2]

@@ -15,7 +15,7 @@ import tomllib
 from itertools import product
 from pathlib import Path
 
-from pipeline.engine.extras import EXTRAS
+from epitransfer.pipeline.core.extras import EXTRAS
 
 PROJECT = Path(__file__).resolve().parents[2]
 # pip does not derive the tags of older Linux systems from a newer one.

@@ -9,13 +9,20 @@ from typing import Literal
 
 import numpy as np
 
-from pipeline.depth.shared_errors import CommonScale
-from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Bools, Floats
-from pipeline.geometry.epipolar import epipolar_residuals
-from pipeline.geometry.groups import label_loops, label_named_components
-from pipeline.geometry.matches import MatchRays
-from pipeline.geometry.poses import RelativePose
-from pipeline.geometry.transfer import Depths, VirtualView, dlt_depth, parallax, transfer_angle, transfer_by_views
+from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, AnyArray, Bools, Floats
+from epitransfer.pipeline.core.geometry.epipolar import epipolar_residuals
+from epitransfer.pipeline.core.geometry.groups import label_loops, label_named_components
+from epitransfer.pipeline.core.geometry.matches import MatchRays
+from epitransfer.pipeline.core.geometry.poses import RelativePose
+from epitransfer.pipeline.core.geometry.transfer import (
+    Depths,
+    VirtualView,
+    dlt_depth,
+    parallax,
+    transfer_angle,
+    transfer_by_views,
+)
+from epitransfer.pipeline.depth.shared_errors import CommonScale
 
 NO_DEPTH = "the rays do not meet in front of the cameras"
 TOO_UNCERTAIN = "sigma above depth.max_relative_sigma"

@@ -9,15 +9,13 @@ import cv2
 import numpy as np
 from numpy.typing import ArrayLike
 
-from pipeline.depth._own_side import measure_off_side
-from pipeline.depth.estimation import DepthLimits, estimate_depths
-from pipeline.engine.errors import EmptyResultError, UsageError
-from pipeline.flight import Flight, FramePair
-from pipeline.geometry.arrays import Bools, Bytes, Floats
-from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas
-from pipeline.geometry.epipolar import EpipolarTolerance
-from pipeline.geometry.matches import Matches, MatchRays, SeenLens, lens_effects
-from pipeline.geometry.poses import (
+from epitransfer.pipeline.core.errors import EmptyResultError, UsageError
+from epitransfer.pipeline.core.flight import Flight, FramePair
+from epitransfer.pipeline.core.geometry.arrays import Bools, Bytes, Floats
+from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas
+from epitransfer.pipeline.core.geometry.epipolar import EpipolarTolerance
+from epitransfer.pipeline.core.geometry.matches import Matches, MatchRays, SeenLens, lens_effects
+from epitransfer.pipeline.core.geometry.poses import (
     CameraPose,
     MeasuredPose,
     PoseSigmas,
@@ -26,17 +24,19 @@ from pipeline.geometry.poses import (
     relative_pose,
     relative_pose_with_covariance,
 )
-from pipeline.geometry.transfer import VirtualView
-from pipeline.images.reading import stretch_contrast
-from pipeline.matching.features import SiftExtractor, extract_features, mutual_matches, root_sift
-from pipeline.matching.matcher import PairImage, SearchLimits
-from pipeline.matching.matcher_factory import MatcherOptions
-from pipeline.matching.pair_matching import match_pair
-from pipeline.matching.tracker import Tracker
-from pipeline.refinement.feature_tracks import PairInliers
-from pipeline.refinement.flight.lens_calibration import LensCalibration
-from pipeline.refinement.pair.refined_pair import PAIR
-from pipeline.refinement.pair.relative_pose import refine_pair
+from epitransfer.pipeline.core.geometry.transfer import VirtualView
+from epitransfer.pipeline.depth.estimation import DepthLimits, estimate_depths
+from epitransfer.pipeline.depth.own_side import measure_off_side
+from epitransfer.pipeline.inputs.images.reading import stretch_contrast
+from epitransfer.pipeline.match.features import SiftExtractor, extract_features, mutual_matches, root_sift
+from epitransfer.pipeline.match.matcher import PairImage, SearchLimits
+from epitransfer.pipeline.match.matcher_factory import MatcherOptions
+from epitransfer.pipeline.match.pair_matching import match_pair
+from epitransfer.pipeline.match.tracker import Tracker
+from epitransfer.pipeline.refine.feature_tracks import PairInliers
+from epitransfer.pipeline.refine.flight.lens_calibration import LensCalibration
+from epitransfer.pipeline.refine.pair.refined_pair import PAIR
+from epitransfer.pipeline.refine.pair.relative_pose import refine_pair
 
 # The defaults of the stages match and depth.
 _MATCHING_PX, _BAND_SIGMAS, _SIGMA_PX, _CONSENSUS_PX, _MAX_RELATIVE_SIGMA = 1600, 4.0, 0.5, 1.5, 0.25

@@ -7,7 +7,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from pipeline.depth.estimation import (
+from epitransfer.pipeline.core.errors import EmptyResultError
+from epitransfer.pipeline.core.progress import format_length
+from epitransfer.pipeline.depth.estimation import (
     FAR_UNCONFIRMED,
     NEAR_TRIFOCAL_PLANE,
     RAYS_MISS,
@@ -15,8 +17,6 @@ from pipeline.depth.estimation import (
     TOO_UNCERTAIN,
     DepthLimits,
 )
-from pipeline.engine.errors import EmptyResultError
-from pipeline.engine.progress import format_length
 
 _ADJUST = "adjust all photos together: --set refine.mode=flight"
 # A limit in a hint is this many times the usual value, so that most depths pass it.

@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.matches import MatchRays
-from pipeline.geometry.poses import RelativePose
-from pipeline.geometry.transfer import Depths
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.matches import MatchRays
+from epitransfer.pipeline.core.geometry.poses import RelativePose
+from epitransfer.pipeline.core.geometry.transfer import Depths
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,12 +12,12 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from scipy.spatial import KDTree
 
-from pipeline.depth.estimation import label_parts
-from pipeline.engine.tables import parquet_files, row_runs
-from pipeline.engine.work import Map
-from pipeline.flight import Flight
-from pipeline.geometry.arrays import Floats
-from pipeline.refinement.control.gcp_solver import meet_lines
+from epitransfer.pipeline.core.files.tables import parquet_files, row_runs
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.workers.work import Map
+from epitransfer.pipeline.depth.estimation import label_parts
+from epitransfer.pipeline.refine.control.gcp_solver import meet_lines
 
 # Photos overlap if the middles of their views are nearer than this share of the long side of a view.
 _OVERLAP_REACH = 0.7

@@ -10,20 +10,20 @@ from typing import Any, TypeVar
 import numpy as np
 import pyarrow as pa
 
-from pipeline.depth._completion.search import CornerSearch
-from pipeline.depth._photo_depths import DepthInputs, MatchedPair, estimate_photo_depths
-from pipeline.depth.estimation import (
+from epitransfer.pipeline.core.files.tables import read_table, row_runs
+from epitransfer.pipeline.core.flight import numpy_columns
+from epitransfer.pipeline.core.geometry.arrays import AnyArray
+from epitransfer.pipeline.depth.completion.search import CornerSearch
+from epitransfer.pipeline.depth.estimation import (
     NO_DEPTH,
     MethodDepths,
     estimate_depths,
 )
-from pipeline.depth.refusals import UsualDepth
-from pipeline.depth.shared_errors import CommonScale, follow_lens_errors
-from pipeline.engine.tables import read_table, row_runs
-from pipeline.flight import numpy_columns
-from pipeline.geometry.arrays import AnyArray
-from pipeline.images._recent_photos import RecentPhotos
-from schemas import DEPTHS, FURTHER_DEPTHS, TableSchema
+from epitransfer.pipeline.depth.photo_depths import DepthInputs, MatchedPair, estimate_photo_depths
+from epitransfer.pipeline.depth.refusals import UsualDepth
+from epitransfer.pipeline.depth.shared_errors import CommonScale, follow_lens_errors
+from epitransfer.pipeline.inputs.images.recent_photos import RecentPhotos
+from epitransfer.schemas import DEPTHS, FURTHER_DEPTHS, TableSchema
 
 _COVARIANCE = ("cov_uu", "cov_uv", "cov_vv")
 # These are enough for the medians of a flight.

@@ -17,33 +17,33 @@ import pyarrow as pa
 from pydantic import ValidationError
 from pyproj import CRS
 
-from pipeline.engine.assessment import Assessment, assess
-from pipeline.engine.config import Sections, absolute_paths
-from pipeline.engine.errors import EpiTransferError, InputError, UsageError
-from pipeline.engine.export_settings import ExportFile, parse_base
-from pipeline.engine.machine import choose_jobs
-from pipeline.engine.progress import ProgressReporter, send_messages
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.storage import refuse_url
-from pipeline.engine.tables import read_table
-from pipeline.engine.verdict import Judgement, Verdict, verdict_fields
-from pipeline.geometry.arrays import Floats, Singles
-from pipeline.report.accuracy_statement import describe_accuracy
-from schemas import POINTS, TABLES
-from stages.commands.app import environment_error
-from stages.commands.child_process import call_in_child
-from stages.commands.compare import write_comparison
-from stages.commands.export import export_product
-from stages.commands.marks import find_marks
-from stages.commands.run import named_inputs, run_workflow
-from stages.commands.run_volumes import measure_run
-from stages.runs.delivery import find_acceptance, judge_map
-from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
-from stages.runs.results import open_points
-from stages.runs.workflow import describe_staleness, stage_states, stored_configuration, stored_sections
+from epitransfer.pipeline.core.errors import EpiTransferError, InputError, UsageError
+from epitransfer.pipeline.core.export_settings import ExportFile, parse_base
+from epitransfer.pipeline.core.files.storage import refuse_url
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.geometry.arrays import Floats, Singles
+from epitransfer.pipeline.core.progress import ProgressReporter, send_messages
+from epitransfer.pipeline.core.workers.machine import choose_jobs
+from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
+from epitransfer.pipeline.quality.assessment import Assessment, assess
+from epitransfer.pipeline.quality.verdict import Judgement, Verdict, verdict_fields
+from epitransfer.schemas import POINTS, TABLES
+from epitransfer.stages.commands.app import environment_error
+from epitransfer.stages.commands.child_process import call_in_child
+from epitransfer.stages.commands.compare import write_comparison
+from epitransfer.stages.commands.export import export_product
+from epitransfer.stages.commands.marks import find_marks
+from epitransfer.stages.commands.run import named_inputs, run_workflow
+from epitransfer.stages.commands.run_volumes import measure_run
+from epitransfer.stages.engine.config import Sections, absolute_paths
+from epitransfer.stages.engine.delivery import find_acceptance, judge_map
+from epitransfer.stages.engine.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
+from epitransfer.stages.engine.results import open_points
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.workflow import describe_staleness, stage_states, stored_configuration, stored_sections
 
 if TYPE_CHECKING:
-    from pipeline.measuring.volume import Volume
+    from epitransfer.pipeline.products.measuring.volume import Volume
 
 Location = str | os.PathLike[str]
 Locations = Location | Iterable[Location] | None
@@ -121,8 +121,8 @@ def season(
     Without `strict`, nothing is raised, and unfit maps are delivered too.
     """
     # Slow, and no other function needs them.
-    from stages.commands._season.layout import Season, SeasonOptions  # noqa: PLC0415
-    from stages.commands._season.steps import map_season  # noqa: PLC0415
+    from epitransfer.stages.commands.seasons.layout import Season, SeasonOptions  # noqa: PLC0415
+    from epitransfer.stages.commands.seasons.steps import map_season  # noqa: PLC0415
 
     overrides = [("Python", _sections(settings or {}))]
     options = SeasonOptions(
@@ -228,14 +228,14 @@ class Run:
 
     def sparse_depths(self, frame_id: str) -> tuple[Floats, Floats, Floats]:
         """Pixels (n, 2), depths (n,) and sigmas (n,) in metres, of all points that were measured in a photo."""
-        from pipeline.exports.sparse_depths import read_sparse_depths  # noqa: PLC0415 - slow to import
+        from epitransfer.pipeline.products.exports.sparse_depths import read_sparse_depths  # noqa: PLC0415 - slow to import
 
         with self._reading("fuse", "observations"):
             return read_sparse_depths(self.folder, frame_id)
 
     def depth_map(self, frame_id: str) -> tuple[Singles, Singles]:
         """Depth and sigma (rows, columns) in metres, of the photo as given but resized; NaN where unknown."""
-        from pipeline.stereo.depth_files import depth_map_path, read_depth_map  # noqa: PLC0415 - slow to import
+        from epitransfer.pipeline.core.files.depth_files import depth_map_path, read_depth_map  # noqa: PLC0415 - slow to import
 
         with self._reading("dense", "depth maps") as folder:
             path = depth_map_path(folder.output_path("dense") / "depth", frame_id)

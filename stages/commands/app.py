@@ -20,50 +20,50 @@ import typer
 import typer.core
 import typer.main
 
-from pipeline.engine._workflow_hints import WORKFLOW_FILE, list_workflow_lines
-from pipeline.engine.errors import OUT_OF_MEMORY, EpiTransferError, ResourceError
-from pipeline.engine.executors import import_quickly, limit_threads
-from pipeline.engine.extras import missing_package_error
-from pipeline.engine.storage import refuse_url
-from pipeline.engine.terminal import VERBOSE, show
-from stages.commands._output import compose_answer, protect_streams
+from epitransfer.pipeline.core.errors import OUT_OF_MEMORY, EpiTransferError, ResourceError
+from epitransfer.pipeline.core.extras import missing_package_error
+from epitransfer.pipeline.core.files.storage import refuse_url
+from epitransfer.pipeline.core.terminal import VERBOSE, show
+from epitransfer.pipeline.core.workers.executors import import_quickly, limit_threads
+from epitransfer.pipeline.core.workflow_hints import WORKFLOW_FILE, list_workflow_lines
+from epitransfer.stages.commands.output import compose_answer, protect_streams
 
-# Name: (module, function or Typer app, help).
+# Name: (module in this folder, function or Typer app, help).
 COMMANDS: dict[str, tuple[str, str, str]] = {
-    "run": ("stages.commands.run", "run", "Run a workflow; stages that are up to date are skipped."),
-    "ingest": ("stages.commands.run", "ingest", "Read photos, logs and bags into frames and their poses."),
-    "pair": ("stages.commands.run", "pair", "Choose the pairs of frames that can give depth."),
-    "match": ("stages.commands.run", "match", "Match tie points between the images of each pair."),
-    "refine": ("stages.commands.run", "refine", "Refine poses and lenses by bundle adjustment."),
-    "depth": ("stages.commands.run", "depth", "Compute the depth of each match, with its sigma."),
-    "fuse": ("stages.commands.run", "fuse", "Merge the depths into georeferenced points with covariance."),
-    "dense": ("stages.commands.run", "dense", "Compute a depth for every pixel, and dense points."),
-    "surface": ("stages.commands.run", "surface", "Grid the points into the surface model (DSM)."),
-    "terrain": ("stages.commands.run", "terrain", "Find the bare ground, and make the terrain model (DTM)."),
-    "classes": ("stages.commands.run", "classes", "Tell ground, vegetation and buildings apart."),
-    "orthophoto": ("stages.commands.run", "orthophoto", "Join the photos into a true orthomosaic."),
-    "mesh": ("stages.commands.run", "mesh", "Make the textured 3D model."),
-    "score": ("stages.commands.run", "score", "Compare the depths with LiDAR."),
-    "sensitivity": ("stages.commands.run", "sensitivity", "Show how errors of the logged poses change the depths."),
-    "report": ("stages.commands.run", "report", "Write an HTML page with results, accuracy and warnings."),
-    "export": ("stages.commands.export", "command", "Export points, orthomosaic, DSM, DTM, mesh and more."),
-    "collect": ("stages.commands.collect", "command", "Join the points of many flights into one dataset."),
-    "season": ("stages.commands.season", "command", "Map many flights side by side, into one dataset."),
-    "volume": ("stages.commands.volume", "command", "Measure volumes of piles and pits, with errors."),
-    "compare": ("stages.commands.compare", "command", "Show what changed between two flights."),
-    "sites": ("stages.commands.sites", "command", "Write the web maps of several flights, and a list of them."),
-    "marks": ("stages.commands.marks", "command", "Find surveyed targets, and mark control points (GCPs)."),
-    "example": ("stages.commands.example", "command", "Write a small synthetic flight with ground truth."),
-    "inspect": ("stages.commands.inspect", "command", "Show what photos, logs, bags, tiles or tables contain."),
-    "init": ("stages.commands.init", "command", "Write a workflow and a Makefile for the files in a folder."),
-    "configure": ("stages.commands.run", "configure", "Store a workflow in a run folder, without running it."),
-    "status": ("stages.commands.status", "command", "Show which stages are fresh, stale or missing, and why."),
-    "models": ("stages.commands.models", "app", "List, download and verify neural network weights."),
-    "grids": ("stages.commands.grids", "command", "Download geoid and datum grids for PROJ."),
-    "dji-keys": ("stages.commands.dji_keys", "command", "Get the keys of encrypted DJI flight records."),
-    "schema": ("stages.commands.schema", "schema", "Show the tables: column, type, unit, frame, meaning."),
-    "config": ("stages.commands.schema", "config", "Show the settings of each stage: default, unit, meaning."),
-    "doctor": ("stages.commands.doctor", "command", "Check versions, weights, PROJ grids, GPU, disk and memory."),
+    "run": ("run", "run", "Run a workflow; stages that are up to date are skipped."),
+    "ingest": ("run", "ingest", "Read photos, logs and bags into frames and their poses."),
+    "pair": ("run", "pair", "Choose the pairs of frames that can give depth."),
+    "match": ("run", "match", "Match tie points between the images of each pair."),
+    "refine": ("run", "refine", "Refine poses and lenses by bundle adjustment."),
+    "depth": ("run", "depth", "Compute the depth of each match, with its sigma."),
+    "fuse": ("run", "fuse", "Merge the depths into georeferenced points with covariance."),
+    "dense": ("run", "dense", "Compute a depth for every pixel, and dense points."),
+    "surface": ("run", "surface", "Grid the points into the surface model (DSM)."),
+    "terrain": ("run", "terrain", "Find the bare ground, and make the terrain model (DTM)."),
+    "classes": ("run", "classes", "Tell ground, vegetation and buildings apart."),
+    "orthophoto": ("run", "orthophoto", "Join the photos into a true orthomosaic."),
+    "mesh": ("run", "mesh", "Make the textured 3D model."),
+    "score": ("run", "score", "Compare the depths with LiDAR."),
+    "sensitivity": ("run", "sensitivity", "Show how errors of the logged poses change the depths."),
+    "report": ("run", "report", "Write an HTML page with results, accuracy and warnings."),
+    "export": ("export", "command", "Export points, orthomosaic, DSM, DTM, mesh and more."),
+    "collect": ("collect", "command", "Join the points of many flights into one dataset."),
+    "season": ("season", "command", "Map many flights side by side, into one dataset."),
+    "volume": ("volume", "command", "Measure volumes of piles and pits, with errors."),
+    "compare": ("compare", "command", "Show what changed between two flights."),
+    "sites": ("sites", "command", "Write the web maps of several flights, and a list of them."),
+    "marks": ("marks", "command", "Find surveyed targets, and mark control points (GCPs)."),
+    "example": ("example", "command", "Write a small synthetic flight with ground truth."),
+    "inspect": ("inspect", "command", "Show what photos, logs, bags, tiles or tables contain."),
+    "init": ("init", "command", "Write a workflow and a Makefile for the files in a folder."),
+    "configure": ("run", "configure", "Store a workflow in a run folder, without running it."),
+    "status": ("status", "command", "Show which stages are fresh, stale or missing, and why."),
+    "models": ("models", "app", "List, download and verify neural network weights."),
+    "grids": ("grids", "command", "Download geoid and datum grids for PROJ."),
+    "dji-keys": ("dji_keys", "command", "Get the keys of encrypted DJI flight records."),
+    "schema": ("schema", "schema", "Show the tables: column, type, unit, frame, meaning."),
+    "config": ("schema", "config", "Show the settings of each stage: default, unit, meaning."),
+    "doctor": ("doctor", "command", "Check versions, weights, PROJ grids, GPU, disk and memory."),
 }
 # The other commands are the stages.
 _GROUPS = {
@@ -104,9 +104,9 @@ class _LazyCommand(typer.core.TyperCommand):
 
     def make_context(self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any) -> Any:
         module, name, _ = COMMANDS[str(self.name)]
-        found = getattr(import_quickly(module), name)
+        found = getattr(import_quickly(f"{__package__}.{module}"), name)
         if "pyarrow" in sys.modules:
-            import_quickly("stages.commands._no_pandas").skip_pandas()
+            import_quickly("epitransfer.stages.commands.no_pandas").skip_pandas()
         if not isinstance(found, typer.Typer):
             single = typer.Typer(add_completion=False, rich_markup_mode=None, context_settings=_HELP)
             single.command(self.name, help=self.help)(found)
@@ -138,7 +138,7 @@ def _find_workflow_file(parameters: Mapping[str, Any]) -> Path | None:
     run = parameters.get("run") or parameters.get("out")
     if not run or any(parameters.get(source) for source in ("photos", "bags", "videos")):
         return None
-    file = import_quickly("pipeline.engine.run_folder").RunFolder(Path(run)).source.file
+    file = import_quickly("epitransfer.stages.engine.run_folder").RunFolder(Path(run)).source.file
     return Path(file) if os.path.lexists(file) else None
 
 
@@ -268,7 +268,7 @@ def environment_error(error: BaseException) -> EpiTransferError | None:
     """The error to show if the machine or an input file caused the exception; None for a bug."""
     code = error.errno if isinstance(error, OSError) else None
     if isinstance(error, OSError) and (code == errno.ENAMETOOLONG or "://" in str(error)):
-        from pipeline.readers.files import source_error  # noqa: PLC0415 - slow to import, and rarely needed
+        from epitransfer.pipeline.inputs.readers.files import source_error  # noqa: PLC0415 - slow to import, and rarely needed
 
         return source_error(str(error.filename or error), error)
     if isinstance(error, ModuleNotFoundError) and (missing := missing_package_error(error)):
@@ -301,7 +301,7 @@ def environment_error(error: BaseException) -> EpiTransferError | None:
 
 def _is_process_limit(error: BaseException) -> bool:
     """A thread also fails to start if the memory is full, so the limit must be near."""
-    from pipeline.engine.machine import is_near_process_limit  # noqa: PLC0415 - `--help` does not need it
+    from epitransfer.pipeline.core.workers.machine import is_near_process_limit  # noqa: PLC0415 - `--help` does not need it
 
     return bool(_NO_THREAD.search(str(error))) and is_near_process_limit()
 

@@ -20,9 +20,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TypeVar
 
-from pipeline.engine.errors import EpiTransferError, ResourceError
-from pipeline.engine.executors import limit_threads
-from stages.commands.app import environment_error
+from epitransfer.pipeline.core.errors import EpiTransferError, ResourceError
+from epitransfer.pipeline.core.workers.executors import limit_threads
+from epitransfer.stages.commands.app import environment_error
 
 Result = TypeVar("Result")
 _CLEAN_UP_S = 5.0

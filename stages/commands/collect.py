@@ -10,22 +10,25 @@ from typing import Annotated, Literal
 
 import typer
 
-from pipeline.engine.errors import (
+from epitransfer.pipeline.core.errors import (
     EpiTransferError,
     MissingInformationError,
     OutOfDateError,
     UnusableMapError,
     UsageError,
 )
-from pipeline.engine.facts import require
-from pipeline.engine.output_folder import OutputFolder
-from pipeline.engine.progress import pluralize, say
-from pipeline.exports.flight_dataset import FlightDataset
-from pipeline.geodesy.crs import crs_height_datum
-from pipeline.geodesy.crs_texts import crs_label
-from pipeline.geodesy.vertical_datums import UNCONVERTIBLE
-from stages.commands._dataset_update import StoredFlight, store_flights
-from stages.commands._run_points import (
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.core.files.output_folder import OutputFolder
+from epitransfer.pipeline.core.geodesy.crs import crs_height_datum
+from epitransfer.pipeline.core.geodesy.crs_texts import crs_label
+from epitransfer.pipeline.core.geodesy.vertical_datums import UNCONVERTIBLE
+from epitransfer.pipeline.core.progress import pluralize, say
+from epitransfer.pipeline.products.exports.flight_dataset import FlightDataset
+from epitransfer.stages.commands.dataset_update import StoredFlight, store_flights
+from epitransfer.stages.commands.export_requests import check_destination
+from epitransfer.stages.commands.json_output import format_json
+from epitransfer.stages.commands.options import Strict
+from epitransfer.stages.commands.run_points import (
     RunPoints,
     add_flight,
     check_dataset,
@@ -34,9 +37,6 @@ from stages.commands._run_points import (
     open_run_points,
     warn_of_flight,
 )
-from stages.commands.export_requests import check_destination
-from stages.commands.json_output import format_json
-from stages.commands.options import Strict
 
 
 def command(

@@ -9,24 +9,24 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from pipeline.engine._rounding import format_estimate
-from pipeline.engine.digests import digest_json
-from pipeline.engine.errors import MissingInformationError, UsageError, quote
-from pipeline.engine.facts import HeightModel
-from pipeline.engine.lengths import check_unit
-from pipeline.engine.machine import choose_jobs
-from pipeline.engine.progress import say
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.verdict import Judgement, join_judgements, result_fields, warn_of_verdict
-from pipeline.engine.versions import source_digest
-from pipeline.engine.writing import write_json
-from stages.commands.json_output import format_json
-from stages.commands.options import Strict
-from stages.runs.delivery import judge_delivery
-from stages.runs.results import check_same_results, digest_results, has_dense_points, open_points
+from epitransfer.pipeline.core.errors import MissingInformationError, UsageError, quote
+from epitransfer.pipeline.core.facts import HeightModel
+from epitransfer.pipeline.core.files.digests import digest_json
+from epitransfer.pipeline.core.files.writing import write_json
+from epitransfer.pipeline.core.lengths import check_unit
+from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.core.versions import source_digest
+from epitransfer.pipeline.core.workers.machine import choose_jobs
+from epitransfer.pipeline.quality.rounding import format_estimate
+from epitransfer.pipeline.quality.verdict import Judgement, join_judgements, result_fields, warn_of_verdict
+from epitransfer.stages.commands.json_output import format_json
+from epitransfer.stages.commands.options import Strict
+from epitransfer.stages.engine.delivery import judge_delivery
+from epitransfer.stages.engine.results import check_same_results, digest_results, has_dense_points, open_points
+from epitransfer.stages.engine.run_folder import RunFolder
 
 if TYPE_CHECKING:
-    from pipeline.exports.files import Provenance
+    from epitransfer.pipeline.products.exports.files import Provenance
 
 
 def command(
@@ -58,13 +58,18 @@ def write_comparison(
 ) -> tuple[dict[str, Any], Judgement | None]:
     """Writes the folder; returns the content of `changes.json`, and the verdict on both maps and how they agree."""
     # Slow to import, and `--help` does not need them.
-    from pipeline.exports.files import Provenance, new_folder  # noqa: PLC0415
-    from pipeline.geodesy.site_grid import is_same_site_grid  # noqa: PLC0415
-    from pipeline.measuring.changes import SIGNIFICANT, compare_surfaces, write_changed_points, write_changes  # noqa: PLC0415
-    from pipeline.measuring.flight_agreement import describe_limits, judge_agreement, stated_errors  # noqa: PLC0415
-    from pipeline.points.geoparquet import PointDataset  # noqa: PLC0415
-    from pipeline.report.change_report import render_change_report  # noqa: PLC0415
-    from stages.commands.compare_site import write_site  # noqa: PLC0415
+    from epitransfer.pipeline.core.geodesy.site_grid import is_same_site_grid  # noqa: PLC0415
+    from epitransfer.pipeline.core.points.geoparquet import PointDataset  # noqa: PLC0415
+    from epitransfer.pipeline.products.exports.files import Provenance, new_folder  # noqa: PLC0415
+    from epitransfer.pipeline.products.measuring.changes import (  # noqa: PLC0415
+        SIGNIFICANT,
+        compare_surfaces,
+        write_changed_points,
+        write_changes,
+    )
+    from epitransfer.pipeline.products.measuring.flight_agreement import describe_limits, judge_agreement, stated_errors  # noqa: PLC0415
+    from epitransfer.pipeline.products.report.change_report import render_change_report  # noqa: PLC0415
+    from epitransfer.stages.commands.compare_site import write_site  # noqa: PLC0415
 
     runs = RunFolder(before), RunFolder(after)
     for run in runs:
@@ -136,7 +141,7 @@ def write_comparison(
 
 
 def _check_out(out: Path, provenance: Provenance) -> None:
-    from pipeline.exports.files import Destination, check_writable, is_vacant  # noqa: PLC0415
+    from epitransfer.pipeline.products.exports.files import Destination, check_writable, is_vacant  # noqa: PLC0415
 
     if not (is_vacant(out) or Destination(out, None, None, provenance, is_folder=True).is_incomplete):
         raise UsageError(
@@ -148,10 +153,10 @@ def _check_out(out: Path, provenance: Provenance) -> None:
 
 def _check_heights(*runs: Path) -> None:
     """Names the run whose heights cannot be converted to those of the other one."""
-    from pipeline.geodesy.crs import crs_height_datum, height_datum_hint  # noqa: PLC0415
-    from pipeline.geodesy.enu import is_engineering  # noqa: PLC0415
-    from pipeline.geodesy.vertical_datums import UNCONVERTIBLE, describe_heights  # noqa: PLC0415
-    from pipeline.points.geoparquet import PointDataset  # noqa: PLC0415
+    from epitransfer.pipeline.core.geodesy.crs import crs_height_datum, height_datum_hint  # noqa: PLC0415
+    from epitransfer.pipeline.core.geodesy.enu import is_engineering  # noqa: PLC0415
+    from epitransfer.pipeline.core.geodesy.vertical_datums import UNCONVERTIBLE, describe_heights  # noqa: PLC0415
+    from epitransfer.pipeline.core.points.geoparquet import PointDataset  # noqa: PLC0415
 
     datums = {run: crs_height_datum(crs) for run in runs if not is_engineering(crs := PointDataset(run / "points").crs)}
     for run, datum in datums.items():

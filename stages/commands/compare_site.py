@@ -6,30 +6,30 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from pipeline.engine.errors import EmptyResultError, InputError
-from pipeline.engine.export_settings import ProductOptions
-from pipeline.engine.facts import require
-from pipeline.engine.layout import ORTHOPHOTO_FILE, PRODUCTS
-from pipeline.engine.progress import ProgressReporter, say
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.temporary_folders import safely_named
-from pipeline.engine.verdict import Judgement
-from pipeline.engine.work import Work
-from pipeline.exports.files import temporary_folder_beside
-from pipeline.measuring.changes import SurfaceChanges
-from pipeline.points.geoparquet import PointDataset
-from pipeline.points.reprojection import ReprojectedPoints
-from pipeline.report.change_report import name_runs
-from pipeline.report.letterhead import Letterhead, load_letterhead
-from pipeline.report.run_data import RunData
-from pipeline.report.summary import flight_date
-from pipeline.report.web_changes import write_change_site
-from pipeline.report.web_map import WebProducts
-from stages.commands.run_volumes import load_scale_errors
-from stages.runs.plan import PlannedProduct, RunPlan, open_executor
-from stages.runs.results import check_unchanged
-from stages.runs.surfaces import open_surface
-from stages.runs.workflow import find_configuration
+from epitransfer.pipeline.core.errors import EmptyResultError, InputError
+from epitransfer.pipeline.core.export_settings import ProductOptions
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.core.files.layout import ORTHOPHOTO_FILE, PRODUCTS
+from epitransfer.pipeline.core.files.temporary_folders import safely_named
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.points.reprojection import ReprojectedPoints
+from epitransfer.pipeline.core.progress import ProgressReporter, say
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.exports.files import temporary_folder_beside
+from epitransfer.pipeline.products.measuring.changes import SurfaceChanges
+from epitransfer.pipeline.products.report.change_report import name_runs
+from epitransfer.pipeline.products.report.letterhead import Letterhead, load_letterhead
+from epitransfer.pipeline.products.report.run_data import RunData
+from epitransfer.pipeline.products.report.summary import flight_date
+from epitransfer.pipeline.products.report.web_changes import write_change_site
+from epitransfer.pipeline.products.report.web_map import WebProducts
+from epitransfer.pipeline.quality.verdict import Judgement
+from epitransfer.stages.commands.run_volumes import load_scale_errors
+from epitransfer.stages.engine.plan import PlannedProduct, RunPlan, open_executor
+from epitransfer.stages.engine.results import check_unchanged
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.surfaces import open_surface
+from epitransfer.stages.engine.workflow import find_configuration
 
 
 def write_site(

@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from pipeline.readers.files import find_logs
-from pipeline.readers.logs.dji_record import fetch_keys
+from epitransfer.pipeline.inputs.readers.files import find_logs
+from epitransfer.pipeline.inputs.readers.logs.dji_record import fetch_keys
 
 
 def command(

@@ -12,15 +12,15 @@ from typing import Annotated
 import pyproj
 import typer
 
-from pipeline.engine.errors import MissingDependencyError, MissingInformationError
-from pipeline.engine.extras import EXTRAS, install_command
-from pipeline.engine.machine import default_jobs, usable_cores, usable_memory_bytes
-from pipeline.evaluation.baseline_models import BASELINES, find_model_folder
-from pipeline.geodesy.grids import downloaded_grids
-from pipeline.geodesy.vertical_datums import Geoid
-from pipeline.matching.networks.weights import NETWORKS_BY_MATCHER, find_weights
-from pipeline.readers.gps_time import LEAP_SECONDS_VALID_UNTIL
-from stages.commands.json_output import format_json
+from epitransfer.pipeline.core.errors import MissingDependencyError, MissingInformationError
+from epitransfer.pipeline.core.extras import EXTRAS, install_command
+from epitransfer.pipeline.core.geodesy.grids import downloaded_grids
+from epitransfer.pipeline.core.geodesy.vertical_datums import Geoid
+from epitransfer.pipeline.core.workers.machine import default_jobs, usable_cores, usable_memory_bytes
+from epitransfer.pipeline.inputs.readers.gps_time import LEAP_SECONDS_VALID_UNTIL
+from epitransfer.pipeline.match.networks.weights import NETWORKS_BY_MATCHER, find_weights
+from epitransfer.pipeline.score.baseline_models import BASELINES, find_model_folder
+from epitransfer.stages.commands.json_output import format_json
 
 PACKAGES = ("numpy", "numba", "scipy", "opencv-python-headless", "pyarrow", "pyproj", "laspy", "lazrs", "pydantic")
 CHECKED_GEOIDS = ("egm96", "egm2008")
@@ -67,7 +67,7 @@ def _describe_device() -> str:
     if not EXTRAS["networks"].is_installed:
         return "none"
     # torch takes seconds to import.
-    from pipeline.matching.networks.devices import describe_device  # noqa: PLC0415
+    from epitransfer.pipeline.match.networks.devices import describe_device  # noqa: PLC0415
 
     return describe_device()
 

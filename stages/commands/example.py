@@ -7,10 +7,10 @@ from typing import Annotated
 
 import typer
 
-from pipeline.engine.errors import quote
-from pipeline.engine.executors import keep_freed_memory
-from pipeline.engine.machine import default_jobs
-from pipeline.simulation.example import write_example
+from epitransfer.pipeline.core.errors import quote
+from epitransfer.pipeline.core.workers.executors import keep_freed_memory
+from epitransfer.pipeline.core.workers.machine import default_jobs
+from epitransfer.pipeline.example.example import write_example
 
 
 def command(
@@ -27,7 +27,7 @@ def command(
     """Writes photos with DJI tags, a log, LiDAR tiles, control points, ground truth and workflows."""
     keep_freed_memory()
     if indoor:
-        from pipeline.simulation.indoor_example import write_indoor  # noqa: PLC0415 - needs optional packages
+        from epitransfer.pipeline.example.indoor_example import write_indoor  # noqa: PLC0415 - needs optional packages
 
         room = write_indoor(directory, seed, frames)
         typer.echo(f"{directory}: {room.frames} images, {room.sweeps} LiDAR scans, {room.returns} returns")

@@ -11,24 +11,24 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from pipeline.engine.errors import UsageError, run_checks
-from pipeline.engine.executors import import_quickly
-from pipeline.engine.export_settings import Product
-from pipeline.engine.layout import MANIFEST
-from pipeline.engine.machine import choose_jobs
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.storage import refuse_url
-from pipeline.engine.temporary_folders import temporary_folder
-from pipeline.engine.verdict import result_fields, warn_of_verdict
-from pipeline.exports.formats import CRS_FILE, FormatKind, describe_formats, find_format
-from pipeline.exports.uploads import Uploads
-from stages.commands.export_requests import Export, ExportRequest, check_request
-from stages.commands.json_output import format_json
-from stages.commands.options import Strict
+from epitransfer.pipeline.core.errors import UsageError, run_checks
+from epitransfer.pipeline.core.export_settings import Product
+from epitransfer.pipeline.core.files.layout import MANIFEST
+from epitransfer.pipeline.core.files.storage import refuse_url
+from epitransfer.pipeline.core.files.temporary_folders import temporary_folder
+from epitransfer.pipeline.core.workers.executors import import_quickly
+from epitransfer.pipeline.core.workers.machine import choose_jobs
+from epitransfer.pipeline.products.exports.formats import CRS_FILE, FormatKind, describe_formats, find_format
+from epitransfer.pipeline.products.exports.uploads import Uploads
+from epitransfer.pipeline.quality.verdict import result_fields, warn_of_verdict
+from epitransfer.stages.commands.export_requests import Export, ExportRequest, check_request
+from epitransfer.stages.commands.json_output import format_json
+from epitransfer.stages.commands.options import Strict
+from epitransfer.stages.engine.run_folder import RunFolder
 
 if TYPE_CHECKING:
-    from pipeline.engine.config import Configuration
-    from stages.runs.plan import RunPlan
+    from epitransfer.stages.engine.config import Configuration
+    from epitransfer.stages.engine.plan import RunPlan
 
 
 def command(
@@ -129,7 +129,7 @@ def export_product(
     flights: Sequence[str] = (),
 ) -> Export:
     """Writes one file to a path or into object storage, with the options of the command."""
-    from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
+    from epitransfer.stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
 
     def write(path: Path) -> Export:
         request = check_request(
@@ -137,7 +137,7 @@ def export_product(
             classes=classes, with_photos=with_photos, max_depth=max_depth, plain=plain,
         )  # fmt: skip
         if is_dataset:
-            from stages.commands._export_dataset import export_dataset  # noqa: PLC0415
+            from epitransfer.stages.commands.export_dataset import export_dataset  # noqa: PLC0415
 
             return export_dataset(run, request, flights, overwrite=overwrite, strict=strict)
         request.check_unit(RunFolder(run).facts.ingest)
@@ -174,7 +174,7 @@ def _open_uploads(folder: RunFolder, configuration: Configuration) -> Uploads | 
 
 def list_due_exports(folder: RunFolder, configuration: Configuration) -> list[str]:
     """The files of a workflow that are missing, damaged or out of date."""
-    from stages.commands.export_products import find_destination  # noqa: PLC0415 - as above
+    from epitransfer.stages.commands.export_products import find_destination  # noqa: PLC0415 - as above
 
     uploads, due = _open_uploads(folder, configuration), []
     for request in _list_requests(folder, configuration):
@@ -186,9 +186,9 @@ def list_due_exports(folder: RunFolder, configuration: Configuration) -> list[st
 
 def check_exports(folder: RunFolder, configuration: Configuration) -> list[ExportRequest]:
     """The files of the section `[export]`; raises what is wrong with them, before the stages run."""
-    import_quickly("stages.commands.export_products")
-    from pipeline.exports.files import check_writable  # noqa: PLC0415 - as above
-    from stages.commands.export_products import find_destination  # noqa: PLC0415
+    import_quickly("epitransfer.stages.commands.export_products")
+    from epitransfer.pipeline.products.exports.files import check_writable  # noqa: PLC0415 - as above
+    from epitransfer.stages.commands.export_products import find_destination  # noqa: PLC0415
 
     _open_uploads(folder, configuration)
     requests = _list_requests(folder, configuration)
@@ -236,11 +236,11 @@ def _list_requests(folder: RunFolder, configuration: Configuration) -> list[Expo
 
 def check_export_crs(requests: list[ExportRequest], configuration: Configuration, ingested: Mapping[str, Any]) -> None:
     """Raises an error if the map lacks the unit or the CRS of a file; needs only the facts of ingest."""
-    from pipeline.engine.facts import IngestFacts  # noqa: PLC0415 - as above
-    from pipeline.geodesy.enu import LOCAL_WORLD  # noqa: PLC0415
-    from pipeline.geodesy.map_datum import map_geoid  # noqa: PLC0415
-    from pipeline.georeferencing.control_points import with_expected_datum  # noqa: PLC0415
-    from pipeline.points.reprojection import run_transform  # noqa: PLC0415
+    from epitransfer.pipeline.core.facts import IngestFacts  # noqa: PLC0415 - as above
+    from epitransfer.pipeline.core.geodesy.enu import LOCAL_WORLD  # noqa: PLC0415
+    from epitransfer.pipeline.core.geodesy.map_datum import map_geoid  # noqa: PLC0415
+    from epitransfer.pipeline.core.points.reprojection import run_transform  # noqa: PLC0415
+    from epitransfer.pipeline.inputs.control_points import with_expected_datum  # noqa: PLC0415
 
     facts, own = IngestFacts.of(ingested), configuration.value("ingest.crs")
     for request in requests:
@@ -273,8 +273,8 @@ def add_exports(requests: Sequence[ExportRequest], done: dict[Path, Export], pla
 
     A map that is refused, or has too many failed items, gives no files.
     """
-    from stages.commands.export_products import Exporter, find_destination  # noqa: PLC0415 - as above
-    from stages.runs.workflow import find_failures  # noqa: PLC0415
+    from epitransfer.stages.commands.export_products import Exporter, find_destination  # noqa: PLC0415 - as above
+    from epitransfer.stages.engine.workflow import find_failures  # noqa: PLC0415
 
     def is_allowed() -> bool:
         return not (find_failures(plan.records, plan.configuration) or exporter.judge().refusal)

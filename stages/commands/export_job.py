@@ -10,25 +10,25 @@ from typing import Any
 
 import shapely
 
-from pipeline.classes.class_map import ClassMap
-from pipeline.engine.export_settings import Product
-from pipeline.engine.layout import ORTHOPHOTO_FILE, PRODUCTS
-from pipeline.engine.progress import say
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.stage_records import MISSING
-from pipeline.engine.verdict import Judgement
-from pipeline.engine.work import Work
-from pipeline.exports.files import Provenance, new_file
-from pipeline.geodesy.units import metres_per_unit
-from pipeline.points.geoparquet import PointDataset
-from pipeline.points.selection import describe_points, select_quality
-from pipeline.rasters.surface import Surface
-from pipeline.rasters.terrain import TerrainModel
-from stages.commands.export_needs import find_stage
-from stages.commands.export_requests import ExportRequest
-from stages.runs.plan import PlannedProduct
-from stages.runs.results import check_same_results
-from stages.runs.surfaces import open_classes, open_surface
+from epitransfer.pipeline.core.export_settings import Product
+from epitransfer.pipeline.core.files.layout import ORTHOPHOTO_FILE, PRODUCTS
+from epitransfer.pipeline.core.geodesy.units import metres_per_unit
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.points.selection import describe_points, select_quality
+from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.core.stage_records import MISSING
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.classes.class_map import ClassMap
+from epitransfer.pipeline.products.exports.files import Provenance, new_file
+from epitransfer.pipeline.products.rasters.surface import Surface
+from epitransfer.pipeline.products.rasters.terrain import TerrainModel
+from epitransfer.pipeline.quality.verdict import Judgement
+from epitransfer.stages.commands.export_needs import find_stage
+from epitransfer.stages.commands.export_requests import ExportRequest
+from epitransfer.stages.engine.plan import PlannedProduct
+from epitransfer.stages.engine.results import check_same_results
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.surfaces import open_classes, open_surface
 
 
 @dataclass(frozen=True, slots=True)

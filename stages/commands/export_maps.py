@@ -6,33 +6,38 @@ import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pipeline.classes.codes import Classifier, PointClass, leave_unclassified
-from pipeline.classes.footprints import load_footprints
-from pipeline.classes.points import make_classifier, select_classes
-from pipeline.engine.errors import EmptyResultError, quote
-from pipeline.engine.export_settings import Index, Product
-from pipeline.engine.progress import pluralize, say
-from pipeline.exports.formats import SIGMA_FILE, STYLE_FILE, FormatKind
-from pipeline.exports.styles import write_class_style, write_height_style, write_ramp_style, write_surface_style
-from pipeline.geodesy.units import metres_per_unit, unit_symbols
-from pipeline.geometry.arrays import Bools
-from pipeline.measuring.areas import clip_contours, clip_terrain
-from pipeline.points.geoparquet import PointDataset
-from pipeline.points.selection import describe_points, empty_area_error, select_area, select_quality
-from pipeline.radiometry.indices import VARI_COLOURS
-from pipeline.rasters.clipping import crop_grid
-from pipeline.rasters.contours import Contours, trace_contours
-from pipeline.rasters.coverage import Coverage, count_coverage, describe_cover
-from pipeline.rasters.grid import Grid, check_size
-from pipeline.rasters.surface import MOST_HEIGHTS, identify_points
-from pipeline.rasters.terrain import TerrainModel
-from stages.commands.export_job import ExportJob
-from stages.commands.export_needs import MOSAICS
-from stages.runs.results import has_dense_points
-from stages.runs.surfaces import load_transform
+from epitransfer.pipeline.core.errors import EmptyResultError, quote
+from epitransfer.pipeline.core.export_settings import Index, Product
+from epitransfer.pipeline.core.geodesy.units import metres_per_unit, unit_symbols
+from epitransfer.pipeline.core.geometry.arrays import Bools
+from epitransfer.pipeline.core.points.class_codes import Classifier, PointClass, leave_unclassified
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.points.selection import describe_points, empty_area_error, select_area, select_quality
+from epitransfer.pipeline.core.progress import pluralize, say
+from epitransfer.pipeline.inputs.radiometry.indices import VARI_COLOURS
+from epitransfer.pipeline.products.classes.footprints import load_footprints
+from epitransfer.pipeline.products.classes.points import make_classifier, select_classes
+from epitransfer.pipeline.products.exports.formats import SIGMA_FILE, STYLE_FILE, FormatKind
+from epitransfer.pipeline.products.exports.styles import (
+    write_class_style,
+    write_height_style,
+    write_ramp_style,
+    write_surface_style,
+)
+from epitransfer.pipeline.products.measuring.areas import clip_contours, clip_terrain
+from epitransfer.pipeline.products.rasters.clipping import crop_grid
+from epitransfer.pipeline.products.rasters.contours import Contours, trace_contours
+from epitransfer.pipeline.products.rasters.coverage import Coverage, count_coverage, describe_cover
+from epitransfer.pipeline.products.rasters.grid import Grid, check_size
+from epitransfer.pipeline.products.rasters.surface import MOST_HEIGHTS, identify_points
+from epitransfer.pipeline.products.rasters.terrain import TerrainModel
+from epitransfer.stages.commands.export_job import ExportJob
+from epitransfer.stages.commands.export_needs import MOSAICS
+from epitransfer.stages.engine.results import has_dense_points
+from epitransfer.stages.engine.surfaces import load_transform
 
 if TYPE_CHECKING:
-    from pipeline.meshes.model import MeshModel
+    from epitransfer.pipeline.products.meshes.model import MeshModel
 
 _LITTLE_GROUND = 0.15
 
@@ -203,7 +208,7 @@ def _export_buildings(job: ExportJob) -> str:
 
 
 def _export_seamlines(job: ExportJob) -> str:
-    from pipeline.rasters.ortho.sources import SOURCES_FILE, MosaicSources  # noqa: PLC0415 - it imports GDAL
+    from epitransfer.pipeline.products.rasters.ortho.sources import SOURCES_FILE, MosaicSources  # noqa: PLC0415 - it imports GDAL
 
     parts = dict(MosaicSources.load(job.find_folder(Product.ORTHOPHOTO) / SOURCES_FILE).trace(job.area))
     if not parts:
@@ -216,8 +221,8 @@ def _export_seamlines(job: ExportJob) -> str:
 def cut_mosaic(job: ExportJob, product: Product, path: Path | None = None) -> tuple[Path, str]:
     """A GeoTIFF with the area of a mosaic, and a line on it. Only with a `path` is it always a new file."""
     # They import GDAL and numba, which are slow.
-    from pipeline.rasters.ortho.orthophoto import OrthophotoSummary  # noqa: PLC0415
-    from pipeline.rasters.raster_copies import StoredRaster  # noqa: PLC0415
+    from epitransfer.pipeline.products.rasters.ortho.orthophoto import OrthophotoSummary  # noqa: PLC0415
+    from epitransfer.pipeline.products.rasters.raster_copies import StoredRaster  # noqa: PLC0415
 
     source, run = job.open_mosaic(product), job.open_run(product)
     raster = StoredRaster.open(source)
@@ -250,7 +255,7 @@ def _export_mosaic(job: ExportJob) -> str:
 
 
 def _export_vari(job: ExportJob) -> str:
-    from pipeline.exports.index_maps import VARI_MEANING, write_vari  # noqa: PLC0415 - imports GDAL
+    from epitransfer.pipeline.products.exports.index_maps import VARI_MEANING, write_vari  # noqa: PLC0415 - imports GDAL
 
     with job.new_file() as path:
         orthophoto, summary = cut_mosaic(job, Product.ORTHOPHOTO)
@@ -268,8 +273,8 @@ def _export_tiles(job: ExportJob) -> str:
 
 def cut_mesh(job: ExportJob) -> MeshModel:
     """The mesh above the area."""
-    from pipeline.meshes.clipping import clip_mesh  # noqa: PLC0415 - slow
-    from pipeline.meshes.mesh_files import load_mesh  # noqa: PLC0415
+    from epitransfer.pipeline.products.meshes.clipping import clip_mesh  # noqa: PLC0415 - slow
+    from epitransfer.pipeline.products.meshes.mesh_files import load_mesh  # noqa: PLC0415
 
     run = job.run
     model = load_mesh(job.find_folder(Product.MESH), load_transform(run, job.points))

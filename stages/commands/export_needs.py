@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from pipeline.engine.export_settings import OWN_PRODUCT, Index, Product, ProductOptions
-from stages.commands.export_requests import ExportRequest
+from epitransfer.pipeline.core.export_settings import OWN_PRODUCT, Index, Product, ProductOptions
+from epitransfer.stages.commands.export_requests import ExportRequest
 
 MOSAICS = (Product.ORTHOPHOTO, Product.BANDS, Product.INDEX, Product.TEMPERATURE)
 """The products of the stage `orthophoto`."""

@@ -13,39 +13,43 @@ import pyarrow as pa
 import shapely
 from pyproj import CRS
 
-from pipeline.engine.assessment import assess
-from pipeline.engine.digests import digest_json
-from pipeline.engine.errors import InputError, UsageError, quote
-from pipeline.engine.executors import DaskExecutor, Executor
-from pipeline.engine.export_settings import Product, SurfaceCut, find_surface_cut
-from pipeline.engine.lengths import label_lengths
-from pipeline.engine.progress import ProgressReporter, pluralize, say
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.stage_records import replaced_inputs
-from pipeline.engine.tables import read_table
-from pipeline.engine.tasks import Job, Scheduler
-from pipeline.engine.temporary_folders import safely_named
-from pipeline.engine.verdict import Judgement, verdict_fields
-from pipeline.engine.versions import source_digest
-from pipeline.engine.work import Work
-from pipeline.exports.colmap_model import ModelPoints
-from pipeline.exports.files import Destination, Provenance, check_writable, new_file, temporary_folder_beside
-from pipeline.exports.formats import FormatKind
-from pipeline.exports.lens_file import find_refined_lenses
-from pipeline.measuring.areas import read_area
-from pipeline.points.geoparquet import PointDataset
-from pipeline.points.selection import select_area, select_quality
-from pipeline.readers.text.outlines import outline_files
-from stages.commands.export_job import ExportJob
-from stages.commands.export_maps import export_map
-from stages.commands.export_needs import MOSAICS, find_stage, list_needed_products
-from stages.commands.export_report import export_pdf, list_report_sources
-from stages.commands.export_requests import Export, ExportRequest
-from stages.commands.run_volumes import measure_run, warn_of_outlines
-from stages.runs.delivery import Clearance, judge_delivery
-from stages.runs.plan import PlannedProduct, RunPlan, open_executor, predict_product_key
-from stages.runs.registry import with_product_sections
-from stages.runs.results import (
+from epitransfer.pipeline.core.errors import InputError, UsageError, quote
+from epitransfer.pipeline.core.export_settings import Product, SurfaceCut, find_surface_cut
+from epitransfer.pipeline.core.files.digests import digest_json
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.files.temporary_folders import safely_named
+from epitransfer.pipeline.core.lengths import label_lengths
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.points.selection import select_area, select_quality
+from epitransfer.pipeline.core.progress import ProgressReporter, pluralize, say
+from epitransfer.pipeline.core.stage_records import replaced_inputs
+from epitransfer.pipeline.core.versions import source_digest
+from epitransfer.pipeline.core.workers.executors import DaskExecutor, Executor
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.inputs.readers.text.outlines import outline_files
+from epitransfer.pipeline.products.exports.colmap_model import ModelPoints
+from epitransfer.pipeline.products.exports.files import (
+    Destination,
+    Provenance,
+    check_writable,
+    new_file,
+    temporary_folder_beside,
+)
+from epitransfer.pipeline.products.exports.formats import FormatKind
+from epitransfer.pipeline.products.exports.lens_file import find_refined_lenses
+from epitransfer.pipeline.products.measuring.areas import read_area
+from epitransfer.pipeline.quality.assessment import assess
+from epitransfer.pipeline.quality.verdict import Judgement, verdict_fields
+from epitransfer.stages.commands.export_job import ExportJob
+from epitransfer.stages.commands.export_maps import export_map
+from epitransfer.stages.commands.export_needs import MOSAICS, find_stage, list_needed_products
+from epitransfer.stages.commands.export_report import export_pdf, list_report_sources
+from epitransfer.stages.commands.export_requests import Export, ExportRequest
+from epitransfer.stages.commands.run_volumes import measure_run, warn_of_outlines
+from epitransfer.stages.engine.delivery import Clearance, judge_delivery
+from epitransfer.stages.engine.plan import PlannedProduct, RunPlan, open_executor, predict_product_key
+from epitransfer.stages.engine.registry import with_product_sections
+from epitransfer.stages.engine.results import (
     add_origin,
     can_use_dense_points,
     check_unchanged,
@@ -54,8 +58,10 @@ from stages.runs.results import (
     open_result,
     warn_of_unused_dense,
 )
-from stages.runs.surfaces import load_transform
-from stages.runs.workflow import find_configuration
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.surfaces import load_transform
+from epitransfer.stages.engine.tasks import Job, Scheduler
+from epitransfer.stages.engine.workflow import find_configuration
 
 _Products = Mapping[Product, PlannedProduct]
 
@@ -142,7 +148,7 @@ class Exporter:
 
     def start_workers(self) -> None:
         """Starts them now, rather than with the first export."""
-        self._executor.prepare("stages.orthophoto")
+        self._executor.prepare("epitransfer.stages.products.orthophoto")
 
     def write(
         self, request: ExportRequest, *, overwrite: bool, renews: bool = False, same_crs: Collection[Path] = ()
@@ -207,7 +213,7 @@ class Exporter:
             product: plan.add_product(find_stage(product), options, partial(needs, product))
             for product, options in list_needed_products(request).items()
         }
-        writer = request.format.writer.partition(":")[0]
+        writer = request.format.module
         plan.add_export(str(request.to), start, products.values(), writer)
 
     def _is_up_to_date(self, request: ExportRequest) -> bool:
@@ -221,7 +227,7 @@ class Exporter:
         dense = {Product.POINTS: False, Product.DENSE: True}.get(request.product)
         points = self._open_points(self._run, request.crs, dense=dense)
         if request.format.kind is FormatKind.TILES:
-            from pipeline.exports.map_tiles import check_on_globe  # noqa: PLC0415 - slow
+            from epitransfer.pipeline.products.exports.map_tiles import check_on_globe  # noqa: PLC0415 - slow
 
             check_on_globe(load_transform(self._folder, points), request.to)
         # The PDF has its own words for outlines that are off the map.
@@ -249,7 +255,7 @@ class Exporter:
 
     def _write_map(self, job: ExportJob) -> str:
         if job.request.product is Product.WEBMAP:
-            from stages.commands.export_webmap import export_web_map  # noqa: PLC0415 - slow
+            from epitransfer.stages.commands.export_webmap import export_web_map  # noqa: PLC0415 - slow
 
             return export_web_map(job, _digest_map(self._folder, job.request))
         return export_pdf(job) if job.request.product is Product.REPORT else export_map(job)
@@ -365,7 +371,7 @@ class Exporter:
 def _can_use(folder: RunFolder, request: ExportRequest, product: Product) -> bool:
     """Whether the flight can give a product that an export can do without."""
     if request.product is Product.WEBMAP and product in MOSAICS and product is not Product.ORTHOPHOTO:
-        from stages.commands.export_webmap import list_measured_values  # noqa: PLC0415 - slow
+        from epitransfer.stages.commands.export_webmap import list_measured_values  # noqa: PLC0415 - slow
 
         return product in list_measured_values(folder)
     return folder.facts.ingest.has_unit or product in (Product.SURFACE, Product.MESH)

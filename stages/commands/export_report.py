@@ -10,30 +10,30 @@ from typing import TYPE_CHECKING
 
 import shapely
 
-from pipeline.engine.errors import EmptyResultError, InputError
-from pipeline.engine.export_settings import Product
-from pipeline.engine.layout import ORTHOPHOTO_FILE, PRODUCTS
-from pipeline.engine.lineage import find_outdated
-from pipeline.engine.progress import pluralize, say
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.runner import configuration_key_parts
-from pipeline.exports.files import new_file
-from pipeline.measuring.areas import Area, place_outlines
-from pipeline.measuring.volume import Volume
-from pipeline.points.geoparquet import PointDataset
-from pipeline.readers.text.outlines import SkippedOutline, outline_files, read_outlines
-from pipeline.report.letterhead import load_letterhead
-from pipeline.report.overlays import load_overlays
-from pipeline.report.run_data import RunData
-from stages.commands.export_job import ExportJob
-from stages.commands.run_volumes import measure_run, warn_of_outlines
-from stages.runs.registry import STAGES
-from stages.runs.results import check_same_results, check_unchanged
-from stages.runs.settings import ReportConfig
-from stages.runs.workflow import find_configuration, stored_configuration, temperature_settings
+from epitransfer.pipeline.core.errors import EmptyResultError, InputError
+from epitransfer.pipeline.core.export_settings import Product
+from epitransfer.pipeline.core.files.layout import ORTHOPHOTO_FILE, PRODUCTS
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.progress import pluralize, say
+from epitransfer.pipeline.inputs.readers.text.outlines import SkippedOutline, outline_files, read_outlines
+from epitransfer.pipeline.products.exports.files import new_file
+from epitransfer.pipeline.products.measuring.areas import Area, place_outlines
+from epitransfer.pipeline.products.measuring.volume import Volume
+from epitransfer.pipeline.products.report.letterhead import load_letterhead
+from epitransfer.pipeline.products.report.overlays import load_overlays
+from epitransfer.pipeline.products.report.run_data import RunData
+from epitransfer.stages.commands.export_job import ExportJob
+from epitransfer.stages.commands.run_volumes import measure_run, warn_of_outlines
+from epitransfer.stages.engine.lineage import find_outdated
+from epitransfer.stages.engine.registry import STAGES
+from epitransfer.stages.engine.results import check_same_results, check_unchanged
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.runner import configuration_key_parts
+from epitransfer.stages.engine.settings import ReportConfig
+from epitransfer.stages.engine.workflow import find_configuration, stored_configuration, temperature_settings
 
 if TYPE_CHECKING:
-    from pipeline.report.pdf import PdfOptions
+    from epitransfer.pipeline.products.report.pdf import PdfOptions
 
 # An outline with a larger share of the box around the map is no pile.
 _BOUNDARY_SHARE = 0.25
@@ -58,7 +58,7 @@ def list_report_sources(folder: RunFolder) -> list[object]:
 
 def export_pdf(job: ExportJob) -> str:
     """Writes the PDF, and returns a line on it."""
-    from pipeline.report.pdf import PrintedReport  # noqa: PLC0415 - slow, and no other product needs it
+    from epitransfer.pipeline.products.report.pdf import PrintedReport  # noqa: PLC0415 - slow, and no other product needs it
 
     request = job.request
     run, options = load_shown_run(job)
@@ -90,7 +90,7 @@ def load_shown_run(job: ExportJob) -> tuple[RunData, PdfOptions]:
 
 def load_report(folder: RunFolder, points: PointDataset, area: Path | None) -> tuple[RunData, PdfOptions]:
     """The run, and what the user adds to it: for the PDF and for the web map."""
-    from pipeline.report.pdf import PdfOptions  # noqa: PLC0415 - slow, and no other product needs it
+    from epitransfer.pipeline.products.report.pdf import PdfOptions  # noqa: PLC0415 - slow, and no other product needs it
 
     config: ReportConfig = stored_configuration(folder).sections.get("report") or ReportConfig.model_validate({})
     letterhead = load_letterhead(config.team, config.logo)

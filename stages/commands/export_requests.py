@@ -6,9 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from pipeline.classes.codes import PointClass, parse_classes
-from pipeline.engine.errors import UsageError
-from pipeline.engine.export_settings import (
+from epitransfer.pipeline.core.errors import UsageError
+from epitransfer.pipeline.core.export_settings import (
     LARGEST_CELL_M,
     SMALLEST_CELL_M,
     ContourInterval,
@@ -17,12 +16,13 @@ from pipeline.engine.export_settings import (
     VolumeBase,
     parse_base,
 )
-from pipeline.engine.facts import IngestFacts
-from pipeline.engine.lengths import check_unit
-from pipeline.engine.progress import say
-from pipeline.engine.run_folder import output_name
-from pipeline.engine.verdict import Judgement
-from pipeline.exports.formats import ExportFormat, FormatKind, find_format
+from epitransfer.pipeline.core.facts import IngestFacts
+from epitransfer.pipeline.core.lengths import check_unit
+from epitransfer.pipeline.core.points.class_codes import PointClass, parse_classes
+from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.products.exports.formats import ExportFormat, FormatKind, find_format
+from epitransfer.pipeline.quality.verdict import Judgement
+from epitransfer.stages.engine.run_folder import output_name
 
 _WITHOUT_UNIT = (Product.POINTS, Product.DENSE, Product.MESH, Product.CAMERA, Product.REPORT)
 
@@ -155,7 +155,7 @@ def check_request(
         if value is not None and not valid:
             raise UsageError("E-EXPORT-11", f"invalid {option}", where=str(to), found=str(value), expected=expected)
     if crs is not None and crs.strip().lower() not in ("auto", "local"):
-        from pipeline.geodesy.crs import parse_crs  # noqa: PLC0415 - slow, and `--help` does not need it
+        from epitransfer.pipeline.core.geodesy.crs import parse_crs  # noqa: PLC0415 - slow, and `--help` does not need it
 
         parse_crs(crs, f"--crs of {to.name}")
     _check_inputs(request)
@@ -165,7 +165,7 @@ def check_request(
 def _check_inputs(request: ExportRequest) -> None:
     """Reads the outlines and the header of a base, so that a workflow fails before its stages."""
     if request.area:
-        from pipeline.readers.text.outlines import read_outlines  # noqa: PLC0415 - slow, as above
+        from epitransfer.pipeline.inputs.readers.text.outlines import read_outlines  # noqa: PLC0415 - slow, as above
 
         read_outlines(request.area)
         if request.to.exists() and request.to.samefile(request.area):
@@ -174,14 +174,14 @@ def _check_inputs(request: ExportRequest) -> None:
                 hint="choose another name",
             )  # fmt: skip
     if isinstance(request.base, Path):
-        from pipeline.readers.lidar.height_rasters import read_raster_crs  # noqa: PLC0415
+        from epitransfer.pipeline.inputs.readers.lidar.height_rasters import read_raster_crs  # noqa: PLC0415
 
         read_raster_crs(request.base)
 
 
 def check_destination(run: Path, to: Path) -> None:
     """Refuses a destination among the outputs of any run: stages replace their folders."""
-    from stages.runs.registry import STAGES  # noqa: PLC0415
+    from epitransfer.stages.engine.registry import STAGES  # noqa: PLC0415
 
     own = {
         "manifest.json",

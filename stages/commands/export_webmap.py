@@ -8,43 +8,43 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from pipeline.classes.class_map import ClassMap
-from pipeline.classes.points import make_classifier
-from pipeline.engine.digests import digest_json
-from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError
-from pipeline.engine.export_settings import Index, Product, TemperatureConfig
-from pipeline.engine.facts import require
-from pipeline.engine.progress import ProgressReporter, say, send_messages
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.stage import Context
-from pipeline.exports.files import Destination, new_folder
-from pipeline.exports.gltf import write_gltf
-from pipeline.exports.index_maps import has_colours, write_vari
-from pipeline.flight import ImageFile
-from pipeline.measuring.areas import clip_contours, clip_terrain
-from pipeline.radiometry.bands import open_band
-from pipeline.radiometry.indices import INDEX_COLOURS, VARI_COLOURS
-from pipeline.radiometry.temperature import find_measurement
-from pipeline.rasters.contours import Contours, mark_unseen_ground, trace_contours
-from pipeline.rasters.grid import Grid
-from pipeline.rasters.placed_photos import PlacedPhoto, place_photos
-from pipeline.report.map_layers import MapLayer
-from pipeline.report.run_data import RunData
-from pipeline.report.web_cloud import CloudSource
-from pipeline.report.web_distances import LidarDistances
-from pipeline.report.web_layers import Entry
-from pipeline.report.web_map import WebProducts, list_contents, write_flight, write_pages
-from pipeline.report.web_pages import FILES, is_data_file, read_site
-from stages.commands.export_job import ExportJob
-from stages.commands.export_maps import cut_contours, cut_mesh, cut_mosaic, select_points
-from stages.commands.export_report import load_shown_run
-from stages.commands.run_volumes import load_scale_errors
-from stages.runs.registry import STAGES
-from stages.runs.results import check_same_results
-from stages.runs.score_inputs import load_frame_views, load_lidar_reference, resolve_range
-from stages.runs.settings import ScoreConfig
-from stages.runs.surfaces import load_mapped_photos, load_posed_photos, load_transform
-from stages.runs.workflow import stored_configuration, temperature_settings
+from epitransfer.pipeline.core.errors import EmptyResultError, InputError, MissingInformationError
+from epitransfer.pipeline.core.export_settings import Index, Product, TemperatureConfig
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.core.files.digests import digest_json
+from epitransfer.pipeline.core.flight import ImageFile
+from epitransfer.pipeline.core.progress import ProgressReporter, say, send_messages
+from epitransfer.pipeline.inputs.radiometry.bands import open_band
+from epitransfer.pipeline.inputs.radiometry.indices import INDEX_COLOURS, VARI_COLOURS
+from epitransfer.pipeline.inputs.radiometry.temperature import find_measurement
+from epitransfer.pipeline.products.classes.class_map import ClassMap
+from epitransfer.pipeline.products.classes.points import make_classifier
+from epitransfer.pipeline.products.exports.files import Destination, new_folder
+from epitransfer.pipeline.products.exports.gltf import write_gltf
+from epitransfer.pipeline.products.exports.index_maps import has_colours, write_vari
+from epitransfer.pipeline.products.measuring.areas import clip_contours, clip_terrain
+from epitransfer.pipeline.products.rasters.contours import Contours, mark_unseen_ground, trace_contours
+from epitransfer.pipeline.products.rasters.grid import Grid
+from epitransfer.pipeline.products.rasters.placed_photos import PlacedPhoto, place_photos
+from epitransfer.pipeline.products.report.map_layers import MapLayer
+from epitransfer.pipeline.products.report.run_data import RunData
+from epitransfer.pipeline.products.report.web_cloud import CloudSource
+from epitransfer.pipeline.products.report.web_distances import LidarDistances
+from epitransfer.pipeline.products.report.web_layers import Entry
+from epitransfer.pipeline.products.report.web_map import WebProducts, list_contents, write_flight, write_pages
+from epitransfer.pipeline.products.report.web_pages import FILES, is_data_file, read_site
+from epitransfer.stages.commands.export_job import ExportJob
+from epitransfer.stages.commands.export_maps import cut_contours, cut_mesh, cut_mosaic, select_points
+from epitransfer.stages.commands.export_report import load_shown_run
+from epitransfer.stages.commands.run_volumes import load_scale_errors
+from epitransfer.stages.engine.registry import STAGES
+from epitransfer.stages.engine.results import check_same_results
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.score_inputs import load_frame_views, load_lidar_reference, resolve_range
+from epitransfer.stages.engine.settings import ScoreConfig
+from epitransfer.stages.engine.stage import Context
+from epitransfer.stages.engine.surfaces import load_mapped_photos, load_posed_photos, load_transform
+from epitransfer.stages.engine.workflow import stored_configuration, temperature_settings
 
 # Along a cell of the VARI. In single pixels, it shows mostly the noise of their colours.
 _VARI_PIXELS = 4

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from pipeline.geodesy.grids import downloaded_grids, fetch_grid, grid_folder
+from epitransfer.pipeline.core.geodesy.grids import downloaded_grids, fetch_grid, grid_folder
 
 
 def command(

@@ -13,12 +13,19 @@ from typing import Annotated
 
 import typer
 
-from pipeline.engine._workflow_hints import format_workflow_line, format_workflow_paths
-from pipeline.engine.errors import InputError, quote
-from pipeline.engine.progress import say
-from pipeline.readers.files import IMAGE_SUFFIXES, RASTER_SUFFIXES, TILE_SUFFIXES, as_list, find_files, is_url
-from stages.commands._folder_inputs import SECTION_OF_INPUT, SINGLE_INPUTS, find_flight_inputs, find_inputs
-from stages.runs.workflow import resolve_workflow
+from epitransfer.pipeline.core.errors import InputError, quote
+from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.core.workflow_hints import format_workflow_line, format_workflow_paths
+from epitransfer.pipeline.inputs.readers.files import (
+    IMAGE_SUFFIXES,
+    RASTER_SUFFIXES,
+    TILE_SUFFIXES,
+    as_list,
+    find_files,
+    is_url,
+)
+from epitransfer.stages.commands.folder_inputs import SECTION_OF_INPUT, SINGLE_INPUTS, find_flight_inputs, find_inputs
+from epitransfer.stages.engine.workflow import resolve_workflow
 
 _WORKFLOW, _MAKEFILE = "flight.toml", "Makefile"
 _SUFFIXES = {"photos": IMAGE_SUFFIXES, "lidar": (*TILE_SUFFIXES, *RASTER_SUFFIXES)}
@@ -42,7 +49,9 @@ def command(folder: Annotated[Path, typer.Argument(help="Folder with the files o
     A workflow stays as it is; the lines for inputs that it does not name are printed.
     """
     if (folder / "cards").is_dir():
-        _write_if_missing(folder / _MAKEFILE, (resources.files("epitransfer") / "season.mk").read_text("utf-8"))
+        _write_if_missing(
+            folder / _MAKEFILE, (resources.files("epitransfer.workflows") / "season.mk").read_text("utf-8")
+        )
     else:
         workflow = folder / _WORKFLOW
         if os.path.lexists(workflow):

@@ -10,13 +10,13 @@ from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine.config import load_workflow
-from pipeline.engine.estimates import Workload, list_export_steps, measure_slowness
-from pipeline.engine.machine import default_jobs
-from pipeline.engine.progress import format_duration
-from pipeline.engine.terminal import show
-from stages.commands.json_output import format_json
-from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
+from epitransfer.pipeline.core.progress import format_duration
+from epitransfer.pipeline.core.terminal import show
+from epitransfer.pipeline.core.workers.machine import default_jobs
+from epitransfer.stages.commands.json_output import format_json
+from epitransfer.stages.engine.config import load_workflow
+from epitransfer.stages.engine.estimates import Workload, list_export_steps, measure_slowness
+from epitransfer.stages.engine.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
 
 _USUAL_PRODUCTS = ("orthophoto", "surface", "terrain", "contours", "dense")
 _SHOWN_NAMES = 20
@@ -28,9 +28,9 @@ def command(
 ) -> None:
     """Shows counts, time span, clock, poses, camera, heights and problems of each source, and the next command."""
     # Slow to import, and `--help` does not need it.
-    from pipeline.inspection import advise, describe  # noqa: PLC0415
-    from pipeline.readers.log_formats import read_log  # noqa: PLC0415
-    from pipeline.readers.photos.photo_records import read_photo  # noqa: PLC0415
+    from epitransfer.pipeline.ingest.inspection import advise, describe  # noqa: PLC0415
+    from epitransfer.pipeline.inputs.readers.log_formats import read_log  # noqa: PLC0415
+    from epitransfer.pipeline.inputs.readers.photos.photo_records import read_photo  # noqa: PLC0415
 
     read, reader = cache(read_photo), cache(read_log)
     found = []

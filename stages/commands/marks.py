@@ -7,11 +7,11 @@ from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine.machine import choose_jobs
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.verdict import warn_of_verdict
-from stages.commands.json_output import format_json
-from stages.runs.delivery import judge_map
+from epitransfer.pipeline.core.workers.machine import choose_jobs
+from epitransfer.pipeline.quality.verdict import warn_of_verdict
+from epitransfer.stages.commands.json_output import format_json
+from epitransfer.stages.engine.delivery import judge_map
+from epitransfer.stages.engine.run_folder import RunFolder
 
 
 def command(
@@ -42,6 +42,6 @@ def command(
 
 def find_marks(run: Path, points: str, out: Path, *, crs: str | None = None, jobs: int = 1) -> dict[str, Any]:
     """Writes the folder, with the options of the command; returns what was found."""
-    from stages.commands.marks_folder import mark_run  # noqa: PLC0415 - slow, and `--help` does not need it
+    from epitransfer.stages.commands.marks_folder import mark_run  # noqa: PLC0415 - slow, and `--help` does not need it
 
     return mark_run(run, points, out, crs=crs, jobs=jobs)

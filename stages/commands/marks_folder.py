@@ -9,35 +9,35 @@ from typing import Any
 import numpy as np
 from pyproj import CRS
 
-from pipeline.engine.errors import MissingInformationError, UsageError, quote
-from pipeline.engine.executors import local_executor
-from pipeline.engine.facts import PlacedBy
-from pipeline.engine.findings import find_loose_placement
-from pipeline.engine.progress import ProgressReporter, pluralize, say
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.tables import read_table
-from pipeline.engine.verdict import result_fields
-from pipeline.engine.work import Work
-from pipeline.exports.files import is_vacant, new_folder
-from pipeline.flight import Flight, numpy_column, numpy_columns
-from pipeline.geodesy.enu import LOCAL_WORLD
-from pipeline.geodesy.map_datum import frame_at, with_map_datum
-from pipeline.images.image_files import image_files
-from pipeline.marking.gcp_file import format_gcp_list, load_points
-from pipeline.marking.ground_views import MappedGround, PosedPhoto
-from pipeline.marking.loose_maps import FEWEST_MARKED, copy_photos
-from pipeline.marking.survey_marks import MarkedSurvey, MarkState, PosedMap, mark_survey
-from pipeline.marking.survey_places import SITE_GRID
-from pipeline.points.geoparquet import coordinates
-from pipeline.points.reprojection import points_transform
-from pipeline.rasters.ortho.views import sample_points
-from pipeline.readers.files import ImageNames
-from pipeline.readers.text.positions_crs import CRS_FORMS, parse_crs_line
-from pipeline.report.marks_page import render_marks_page
-from stages.runs.archived_runs import check_photos
-from stages.runs.delivery import judge_map
-from stages.runs.results import open_points
-from stages.runs.workflow import stored_configuration, warn_if_stale
+from epitransfer.pipeline.core.errors import MissingInformationError, UsageError, quote
+from epitransfer.pipeline.core.facts import PlacedBy
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import Flight, numpy_column, numpy_columns
+from epitransfer.pipeline.core.geodesy.enu import LOCAL_WORLD
+from epitransfer.pipeline.core.geodesy.map_datum import frame_at, with_map_datum
+from epitransfer.pipeline.core.points.geoparquet import coordinates
+from epitransfer.pipeline.core.points.reprojection import points_transform
+from epitransfer.pipeline.core.progress import ProgressReporter, pluralize, say
+from epitransfer.pipeline.core.workers.executors import local_executor
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.inputs.images.image_files import image_files
+from epitransfer.pipeline.inputs.readers.files import ImageNames
+from epitransfer.pipeline.inputs.readers.text.positions_crs import CRS_FORMS, parse_crs_line
+from epitransfer.pipeline.products.exports.files import is_vacant, new_folder
+from epitransfer.pipeline.products.marking.gcp_file import format_gcp_list, load_points
+from epitransfer.pipeline.products.marking.ground_views import MappedGround, PosedPhoto
+from epitransfer.pipeline.products.marking.loose_maps import FEWEST_MARKED, copy_photos
+from epitransfer.pipeline.products.marking.survey_marks import MarkedSurvey, MarkState, PosedMap, mark_survey
+from epitransfer.pipeline.products.marking.survey_places import SITE_GRID
+from epitransfer.pipeline.products.rasters.ortho.views import sample_points
+from epitransfer.pipeline.products.report.marks_page import render_marks_page
+from epitransfer.pipeline.quality.findings import find_loose_placement
+from epitransfer.pipeline.quality.verdict import result_fields
+from epitransfer.stages.engine.archived_runs import check_photos
+from epitransfer.stages.engine.delivery import judge_map
+from epitransfer.stages.engine.results import open_points
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.workflow import stored_configuration, warn_if_stale
 
 _GROUND_POINTS = 2_000_000
 

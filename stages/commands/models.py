@@ -9,9 +9,8 @@ from typing import Annotated
 
 import typer
 
-from pipeline.engine.errors import InputError, UsageError
-from pipeline.evaluation.baseline_models import BASELINES, MODELS_KEY, fetch_model, find_model_folder, find_repository
-from pipeline.matching.networks.weights import (
+from epitransfer.pipeline.core.errors import InputError, UsageError
+from epitransfer.pipeline.match.networks.weights import (
     CONFIG_KEY,
     ENVIRONMENT_VARIABLE,
     KNOWN,
@@ -27,7 +26,14 @@ from pipeline.matching.networks.weights import (
     missing_file_error,
     weights_locations,
 )
-from stages.commands.json_output import format_json
+from epitransfer.pipeline.score.baseline_models import (
+    BASELINES,
+    MODELS_KEY,
+    fetch_model,
+    find_model_folder,
+    find_repository,
+)
+from epitransfer.stages.commands.json_output import format_json
 
 AsJson = Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")]
 

@@ -13,8 +13,20 @@ from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine.assessment import assess
-from pipeline.engine.config import (
+from epitransfer.pipeline.core.errors import EpiTransferError, UnusableMapError, UsageError, quote
+from epitransfer.pipeline.core.files.layout import PRODUCTS
+from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.core.terminal import BRIEF_PIPES, VERBOSE, is_brief, show
+from epitransfer.pipeline.core.workers.machine import choose_jobs
+from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
+from epitransfer.pipeline.quality.assessment import assess
+from epitransfer.pipeline.quality.verdict import gap_fields, result_fields
+from epitransfer.stages.commands.export import add_exports, check_export_crs, check_exports
+from epitransfer.stages.commands.export_requests import Export
+from epitransfer.stages.commands.json_output import format_json
+from epitransfer.stages.commands.options import Strict
+from epitransfer.stages.commands.summary import log_reasons, suggest_next, summarize_run
+from epitransfer.stages.engine.config import (
     Configuration,
     Sections,
     WorkflowSource,
@@ -22,22 +34,10 @@ from pipeline.engine.config import (
     load_workflow,
     parse_overrides,
 )
-from pipeline.engine.errors import EpiTransferError, UnusableMapError, UsageError, quote
-from pipeline.engine.layout import PRODUCTS
-from pipeline.engine.machine import choose_jobs
-from pipeline.engine.progress import say
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.terminal import BRIEF_PIPES, VERBOSE, is_brief, show
-from pipeline.engine.verdict import gap_fields, result_fields
-from pipeline.report.accuracy_statement import describe_accuracy
-from stages.commands._summary import log_reasons, suggest_next, summarize_run
-from stages.commands.export import add_exports, check_export_crs, check_exports
-from stages.commands.export_requests import Export
-from stages.commands.json_output import format_json
-from stages.commands.options import Strict
-from stages.runs.delivery import Clearance, judge_delivery, judge_map
-from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES, list_judged_stages
-from stages.runs.workflow import (
+from epitransfer.stages.engine.delivery import Clearance, judge_delivery, judge_map
+from epitransfer.stages.engine.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES, list_judged_stages
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.workflow import (
     check_sections,
     resolve_settings,
     resolve_workflow,

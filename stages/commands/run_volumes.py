@@ -9,19 +9,19 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
-from pipeline.engine.errors import UsageError
-from pipeline.engine.export_settings import GroundBase, VolumeBase
-from pipeline.engine.lengths import check_unit
-from pipeline.engine.progress import ProgressReporter, run_counted, say
-from pipeline.engine.run_folder import RunFolder
-from stages.runs.results import check_same_results, check_unchanged, open_points
+from epitransfer.pipeline.core.errors import UsageError
+from epitransfer.pipeline.core.export_settings import GroundBase, VolumeBase
+from epitransfer.pipeline.core.lengths import check_unit
+from epitransfer.pipeline.core.progress import ProgressReporter, run_counted, say
+from epitransfer.stages.engine.results import check_same_results, check_unchanged, open_points
+from epitransfer.stages.engine.run_folder import RunFolder
 
 if TYPE_CHECKING:
-    from pipeline.measuring.areas import Area
-    from pipeline.measuring.scale_errors import ScaleErrors
-    from pipeline.measuring.volume import Volume
-    from pipeline.points.geoparquet import PointDataset
-    from pipeline.readers.text.outlines import SkippedOutline
+    from epitransfer.pipeline.core.points.geoparquet import PointDataset
+    from epitransfer.pipeline.inputs.readers.text.outlines import SkippedOutline
+    from epitransfer.pipeline.products.measuring.areas import Area
+    from epitransfer.pipeline.products.measuring.scale_errors import ScaleErrors
+    from epitransfer.pipeline.products.measuring.volume import Volume
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,12 +49,12 @@ def measure_run(
     With `only`, some outlines of the file, the others are neither measured nor named.
     """
     # Slow to import, and `--help` does not need them.
-    from pipeline.engine.work import Work  # noqa: PLC0415
-    from pipeline.measuring.areas import place_outlines  # noqa: PLC0415
-    from pipeline.measuring.volume import measure_each, no_volume_error  # noqa: PLC0415
-    from pipeline.points.selection import select_quality  # noqa: PLC0415
-    from pipeline.readers.text.outlines import read_outlines  # noqa: PLC0415
-    from stages.runs.surfaces import open_surface  # noqa: PLC0415
+    from epitransfer.pipeline.core.points.selection import select_quality  # noqa: PLC0415
+    from epitransfer.pipeline.core.workers.work import Work  # noqa: PLC0415
+    from epitransfer.pipeline.inputs.readers.text.outlines import read_outlines  # noqa: PLC0415
+    from epitransfer.pipeline.products.measuring.areas import place_outlines  # noqa: PLC0415
+    from epitransfer.pipeline.products.measuring.volume import measure_each, no_volume_error  # noqa: PLC0415
+    from epitransfer.stages.engine.surfaces import open_surface  # noqa: PLC0415
 
     folder = RunFolder(run)
     check_unit(folder.facts.ingest, "a volume", run)
@@ -81,8 +81,8 @@ def measure_run(
 
 def load_scale_errors(folder: RunFolder, points: PointDataset) -> ScaleErrors:
     """The errors of scale and tilt that all volumes of a map share."""
-    from pipeline.engine.tables import read_table  # noqa: PLC0415 - as above
-    from pipeline.measuring.scale_errors import ScaleErrors  # noqa: PLC0415
+    from epitransfer.pipeline.core.files.tables import read_table  # noqa: PLC0415 - as above
+    from epitransfer.pipeline.products.measuring.scale_errors import ScaleErrors  # noqa: PLC0415
 
     names = ("relative_poses", "refined_cameras")
     check_unchanged(folder, *names)
@@ -92,9 +92,9 @@ def load_scale_errors(folder: RunFolder, points: PointDataset) -> ScaleErrors:
 
 def _open_points_like(run: Path, raster: Path) -> PointDataset:
     """The points in the CRS of a raster. What it leaves open, such as the datum of its heights, is that of the map."""
-    from pipeline.geodesy.enu import is_engineering  # noqa: PLC0415 - as above
-    from pipeline.geodesy.site_grid import in_map_grid  # noqa: PLC0415
-    from pipeline.readers.lidar.height_rasters import read_raster_crs  # noqa: PLC0415
+    from epitransfer.pipeline.core.geodesy.enu import is_engineering  # noqa: PLC0415 - as above
+    from epitransfer.pipeline.core.geodesy.site_grid import in_map_grid  # noqa: PLC0415
+    from epitransfer.pipeline.inputs.readers.lidar.height_rasters import read_raster_crs  # noqa: PLC0415
 
     crs = read_raster_crs(raster)
     if crs is None or len(crs.axis_info) < 3:

@@ -8,11 +8,11 @@ from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine.errors import UsageError
-from schemas import TABLES, TableSchema
-from schemas.curves import CURVES
-from schemas.flights import FLIGHTS
-from stages.commands.json_output import format_json
+from epitransfer.pipeline.core.errors import UsageError
+from epitransfer.schemas import TABLES, TableSchema
+from epitransfer.schemas.curves import CURVES
+from epitransfer.schemas.flights import FLIGHTS
+from epitransfer.stages.commands.json_output import format_json
 
 AsJson = Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")]
 
@@ -52,7 +52,7 @@ def config(
     as_json: AsJson = False,
 ) -> None:
     """Shows default, unit and meaning of every setting, as used in a workflow file and by --set."""
-    from stages.runs.registry import CONFIG_MODELS  # noqa: PLC0415 - slow, and `schema` does not need it
+    from epitransfer.stages.engine.registry import CONFIG_MODELS  # noqa: PLC0415 - slow, and `schema` does not need it
 
     stage = stage and stage.lower()
     if stage is not None and stage not in CONFIG_MODELS:

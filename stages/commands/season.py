@@ -8,17 +8,17 @@ from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine.machine import choose_jobs
-from pipeline.engine.progress import pluralize
-from pipeline.engine.terminal import BRIEF_PIPES
-from pipeline.exports.flight_dataset import FlightDataset
-from pipeline.geodesy.crs_texts import crs_label
-from stages.commands._season.layout import Season, SeasonOptions
-from stages.commands._season.steps import SeasonResult, map_season, outlive_terminal
-from stages.commands._season.table import tabulate_flights
-from stages.commands.json_output import format_json
-from stages.commands.options import Strict
-from stages.commands.run import AsJson, Brief, Device, Jobs, Overrides, Scheduler, parse_command_line
+from epitransfer.pipeline.core.geodesy.crs_texts import crs_label
+from epitransfer.pipeline.core.progress import pluralize
+from epitransfer.pipeline.core.terminal import BRIEF_PIPES
+from epitransfer.pipeline.core.workers.machine import choose_jobs
+from epitransfer.pipeline.products.exports.flight_dataset import FlightDataset
+from epitransfer.stages.commands.json_output import format_json
+from epitransfer.stages.commands.options import Strict
+from epitransfer.stages.commands.run import AsJson, Brief, Device, Jobs, Overrides, Scheduler, parse_command_line
+from epitransfer.stages.commands.seasons.layout import Season, SeasonOptions
+from epitransfer.stages.commands.seasons.steps import SeasonResult, map_season, outlive_terminal
+from epitransfer.stages.commands.seasons.table import tabulate_flights
 
 
 def command(

@@ -8,15 +8,15 @@ from typing import Annotated
 
 import typer
 
-from pipeline.engine.errors import run_checks
-from pipeline.engine.export_settings import Product
-from pipeline.engine.machine import choose_jobs
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.verdict import warn_of_verdict
-from stages.commands.export_requests import check_request
-from stages.commands.options import Strict
-from stages.runs.delivery import judge_delivery
-from stages.runs.workflow import stored_configuration
+from epitransfer.pipeline.core.errors import run_checks
+from epitransfer.pipeline.core.export_settings import Product
+from epitransfer.pipeline.core.workers.machine import choose_jobs
+from epitransfer.pipeline.quality.verdict import warn_of_verdict
+from epitransfer.stages.commands.export_requests import check_request
+from epitransfer.stages.commands.options import Strict
+from epitransfer.stages.engine.delivery import judge_delivery
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.workflow import stored_configuration
 
 
 def command(
@@ -31,7 +31,7 @@ def command(
 
     Maps that are up to date are skipped. No file that you wrote or changed is replaced.
     """
-    from pipeline.report.web_list import SITE, write_list  # noqa: PLC0415 - slow, and `--help` does not need it
+    from epitransfer.pipeline.products.report.web_list import SITE, write_list  # noqa: PLC0415 - slow, and `--help` does not need it
 
     places = {to / run.resolve().name / SITE: run for run in runs}
     if len(places) < len({run.resolve() for run in runs}):
@@ -48,7 +48,7 @@ def command(
 
 def write_site(run: Path, place: Path, jobs: int, *, strict: bool) -> None:
     """Writes the web map of one run, with the area of its workflow, unless it is up to date."""
-    from stages.commands.export_products import open_exporter  # noqa: PLC0415 - as above
+    from epitransfer.stages.commands.export_products import open_exporter  # noqa: PLC0415 - as above
 
     folder = RunFolder(run)
     config = stored_configuration(folder).sections.get("export") if folder.manifest else None

@@ -9,24 +9,30 @@ from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine._acceptance import Acceptance, acceptance_fields
-from pipeline.engine.assessment import assess
-from pipeline.engine.config import Configuration
-from pipeline.engine.errors import OutOfDateError
-from pipeline.engine.progress import say
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.terminal import is_brief, show
-from pipeline.engine.verdict import gap_fields, result_fields
-from pipeline.engine.versions import installed_versions, list_used_libraries
-from pipeline.report.accuracy_statement import describe_accuracy
-from stages.commands._summary import suggest_next, summarize_run
-from stages.commands.export import list_due_exports
-from stages.commands.json_output import format_json
-from stages.runs.archived_runs import describe_earlier_points
-from stages.runs.delivery import find_acceptance, judge_delivery
-from stages.runs.registry import STAGES
-from stages.runs.rerun_advice import RerunAdvice
-from stages.runs.workflow import find_failures, note_unused, resolve_workflow, stage_states, stored_configuration
+from epitransfer.pipeline.core.errors import OutOfDateError
+from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.core.terminal import is_brief, show
+from epitransfer.pipeline.core.versions import installed_versions, list_used_libraries
+from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
+from epitransfer.pipeline.quality.acceptance import Acceptance, acceptance_fields
+from epitransfer.pipeline.quality.assessment import assess
+from epitransfer.pipeline.quality.verdict import gap_fields, result_fields
+from epitransfer.stages.commands.export import list_due_exports
+from epitransfer.stages.commands.json_output import format_json
+from epitransfer.stages.commands.summary import suggest_next, summarize_run
+from epitransfer.stages.engine.archived_runs import describe_earlier_points
+from epitransfer.stages.engine.config import Configuration
+from epitransfer.stages.engine.delivery import find_acceptance, judge_delivery
+from epitransfer.stages.engine.registry import STAGES
+from epitransfer.stages.engine.rerun_advice import RerunAdvice
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.workflow import (
+    find_failures,
+    note_unused,
+    resolve_workflow,
+    stage_states,
+    stored_configuration,
+)
 
 
 def command(

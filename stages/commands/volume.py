@@ -9,16 +9,16 @@ from typing import Annotated
 
 import typer
 
-from pipeline.engine.export_settings import Product, parse_base
-from pipeline.engine.progress import say
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.verdict import Judgement, result_fields, warn_of_verdict
-from stages.commands.export_requests import check_request
-from stages.commands.json_output import format_json
-from stages.commands.options import Strict
-from stages.commands.run_volumes import RunVolumes, measure_run, warn_of_outlines
-from stages.runs.delivery import judge_map
-from stages.runs.workflow import warn_if_stale
+from epitransfer.pipeline.core.export_settings import Product, parse_base
+from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.quality.verdict import Judgement, result_fields, warn_of_verdict
+from epitransfer.stages.commands.export_requests import check_request
+from epitransfer.stages.commands.json_output import format_json
+from epitransfer.stages.commands.options import Strict
+from epitransfer.stages.commands.run_volumes import RunVolumes, measure_run, warn_of_outlines
+from epitransfer.stages.engine.delivery import judge_map
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.workflow import warn_if_stale
 
 
 def command(
@@ -53,7 +53,7 @@ def command(
         warn_of_outlines(found)
         judgement = judge_map(RunFolder(run))
     else:
-        from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow; `--help` does not need it
+        from epitransfer.stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow; `--help` does not need it
 
         request = check_request(run, to, Product.VOLUMES, None, None, None, None, area=area, base=base)
         with open_exporter(run, 1, None, strict=strict) as exporter:

@@ -7,11 +7,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from pipeline.engine.estimates import measure_slowness
-from pipeline.engine.executors import import_quickly, keep_freed_memory, local_executor
-from pipeline.engine.machine import default_jobs
-from pipeline.engine.progress import ProgressReporter, format_duration, run_counted, say
-from stages.commands._no_pandas import skip_pandas
+from epitransfer.pipeline.core.progress import ProgressReporter, format_duration, run_counted, say
+from epitransfer.pipeline.core.workers.executors import import_quickly, keep_freed_memory, local_executor
+from epitransfer.pipeline.core.workers.machine import default_jobs
+from epitransfer.stages.commands.no_pandas import skip_pandas
+from epitransfer.stages.engine.estimates import measure_slowness
 
 
 def _quiet(_: str) -> None:
@@ -29,32 +29,32 @@ class _Loops(NamedTuple):
 
     def load(self) -> None:
         """Compiles them, or reads them from disk."""
-        getattr(import_quickly(self.module), self.function)(*self.arguments)
+        getattr(import_quickly(f"epitransfer.pipeline.{self.module}"), self.function)(*self.arguments)
 
     def read(self) -> bool:
         """Reads them from disk; False if one is missing."""
-        return import_quickly("pipeline.geometry.compiled").is_on_disk(self.load)
+        return import_quickly("epitransfer.pipeline.core.geometry.compiled").is_on_disk(self.load)
 
 
 # The slowest come first.
 _KERNELS = (
-    _Loops("pipeline.stereo.first_use", ("dense",), 16, "compile_search"),
-    _Loops("pipeline.stereo.first_use", ("dense",), 4, "compile_checks"),
-    _Loops("pipeline.matching.patch_kernels", ("match",), 3),
-    _Loops("pipeline.simulation.renderer", ("example",), 3),
-    _Loops("pipeline.rasters.first_use", ("surface", "report"), 2),
-    _Loops("pipeline.matching.tracker", ("match",), 2, arguments=(_quiet,)),
-    _Loops("pipeline.refinement.track_kernels", ("ingest", "refine"), 2, arguments=(_quiet,)),
-    _Loops("pipeline.depth._first_use", ("depth",), 1, "estimate_one_depth"),
-    _Loops("pipeline.evaluation.lidar_depth", ("score",), 1),
-    _Loops("pipeline.geometry._nearest_places", ("score",), 1),
-    _Loops("pipeline.matching.point_search", ("match",), 1),
-    _Loops("pipeline.fusion.flight_fusion", ("fuse",), 1),
-    _Loops("pipeline.geometry._nearest_places", ("ingest", "match", "depth", "fuse"), 1, "compile_neighbours"),
-    _Loops("pipeline.refinement.flight._lens_loops", ("ingest", "refine"), 1),
-    _Loops("pipeline.matching._two_nearest", ("ingest",), 1),
-    _Loops("pipeline.orientation.quick_sift", ("ingest",), 1),
-    _Loops("pipeline.refinement.sparse_cholesky", ("ingest", "refine"), 1),
+    _Loops("products.stereo.first_use", ("dense",), 16, "compile_search"),
+    _Loops("products.stereo.first_use", ("dense",), 4, "compile_checks"),
+    _Loops("match.patch_kernels", ("match",), 3),
+    _Loops("example.renderer", ("example",), 3),
+    _Loops("products.rasters.first_use", ("surface", "report"), 2),
+    _Loops("match.tracker", ("match",), 2, arguments=(_quiet,)),
+    _Loops("refine.track_kernels", ("ingest", "refine"), 2, arguments=(_quiet,)),
+    _Loops("depth.first_use", ("depth",), 1, "estimate_one_depth"),
+    _Loops("score.lidar_depth", ("score",), 1),
+    _Loops("core.geometry.nearest_places", ("score",), 1),
+    _Loops("match.point_search", ("match",), 1),
+    _Loops("fuse.flight_fusion", ("fuse",), 1),
+    _Loops("core.geometry.nearest_places", ("ingest", "match", "depth", "fuse"), 1, "compile_neighbours"),
+    _Loops("refine.flight.lens_loops", ("ingest", "refine"), 1),
+    _Loops("match.two_nearest", ("ingest",), 1),
+    _Loops("ingest.orientation.quick_sift", ("ingest",), 1),
+    _Loops("refine.sparse_cholesky", ("ingest", "refine"), 1),
 )
 # What the compiler itself needs to start, likewise.
 _START_S = 4

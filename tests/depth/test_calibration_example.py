@@ -6,19 +6,19 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipeline.engine.config import load_workflow, parse_overrides, resolve_configuration
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.tables import read_table
-from pipeline.flight import measured_poses_from_table, selected_pairs
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import MeasuredPose, PoseSigmas
-from pipeline.geometry.rotations import enu_from_cam, rotation_from_vector
-from pipeline.simulation.example import write_example
-from pipeline.simulation.flight import NO_ERRORS, SIDEWAYS
-from pipeline.simulation.renderer import CAMERA
-from pipeline.simulation.site import Site
-from stages.runs.registry import CONFIG_MODELS
-from stages.runs.workflow import run_stages, select_stages
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import measured_poses_from_table, selected_pairs
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import MeasuredPose, PoseSigmas
+from epitransfer.pipeline.core.geometry.rotations import enu_from_cam, rotation_from_vector
+from epitransfer.pipeline.example.example import write_example
+from epitransfer.pipeline.example.flight import NO_ERRORS, SIDEWAYS
+from epitransfer.pipeline.example.renderer import CAMERA
+from epitransfer.pipeline.example.site import Site
+from epitransfer.stages.engine.config import load_workflow, parse_overrides, resolve_configuration
+from epitransfer.stages.engine.registry import CONFIG_MODELS
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.workflow import run_stages, select_stages
 from tests.support.truth.calibration import (
     MEDIAN_SQUARE,
     Outcome,

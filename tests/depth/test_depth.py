@@ -8,13 +8,20 @@ from itertools import pairwise
 import numpy as np
 import pytest
 
-from pipeline.depth.estimation import NO_DEPTH, TOO_FAR, TOO_UNCERTAIN, DepthLimits, MethodDepths, estimate_depths
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.matches import MatchRays
-from pipeline.geometry.poses import MeasuredPose, PoseSigmas, RelativePose, relative_pose
-from pipeline.geometry.rotations import enu_from_cam
-from pipeline.geometry.transfer import VirtualView
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.matches import MatchRays
+from epitransfer.pipeline.core.geometry.poses import MeasuredPose, PoseSigmas, RelativePose, relative_pose
+from epitransfer.pipeline.core.geometry.rotations import enu_from_cam
+from epitransfer.pipeline.core.geometry.transfer import VirtualView
+from epitransfer.pipeline.depth.estimation import (
+    NO_DEPTH,
+    TOO_FAR,
+    TOO_UNCERTAIN,
+    DepthLimits,
+    MethodDepths,
+    estimate_depths,
+)
 from tests.support.scenes.pixel_noise import drawn, matrices, slanted
 
 METHODS = ("epitransfer", "dlt", "epitransfer-lateral", "epitransfer-vertical")

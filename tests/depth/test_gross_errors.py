@@ -7,8 +7,8 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from pipeline.depth.checks import CONTRADICTED, NO_PARALLAX, find_gross_errors, fit_surface
-from pipeline.matching.subpixel import CORNER_FIT, CORNER_PATCH, GUIDED_FIT, PatchFits, PhotoLevel
+from epitransfer.pipeline.depth.checks import CONTRADICTED, NO_PARALLAX, find_gross_errors, fit_surface
+from epitransfer.pipeline.match.subpixel import CORNER_FIT, CORNER_PATCH, GUIDED_FIT, PatchFits, PhotoLevel
 
 GRID = np.mgrid[20:400:20, 20:400:20].reshape(2, -1).T.astype(float)
 

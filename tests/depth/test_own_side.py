@@ -5,8 +5,8 @@ from itertools import combinations
 import numpy as np
 import pytest
 
-from pipeline.depth._own_side import _fit_own_side, measure_off_side
-from pipeline.depth.checks import fit_surface
+from epitransfer.pipeline.depth.checks import fit_surface
+from epitransfer.pipeline.depth.own_side import _fit_own_side, measure_off_side
 
 PIXELS = np.mgrid[:480:12, :240:12].reshape(2, -1).T + np.random.default_rng(0).uniform(-3.0, 3.0, (800, 2))
 FROM_RIDGE_PX = np.abs(PIXELS[:, 0] - 240.0)

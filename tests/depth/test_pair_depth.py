@@ -5,9 +5,9 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from pipeline.depth.pair_depth import depth_from_pair
-from pipeline.engine.errors import EmptyResultError, UsageError
-from pipeline.geometry.poses import CameraPose
+from epitransfer.pipeline.core.errors import EmptyResultError, UsageError
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.depth.pair_depth import depth_from_pair
 from tests.support.scenes.plane_photos import PLANE_CAMERA, plane_photos
 
 CAMERA = PLANE_CAMERA.resize(480, 360)

@@ -9,14 +9,14 @@ import pandas as pd
 import pytest
 from PIL.ExifTags import Base
 
-from pipeline.depth.estimation import TOO_UNCERTAIN, DepthLimits, estimate_depths
-from pipeline.depth.refusals import UsualDepth, explain_no_depths
-from pipeline.depth.shared_errors import CommonScale, follow_lens_errors
-from pipeline.geometry.cameras import LENS_PARAMETERS, adjust_camera
-from pipeline.geometry.matches import MatchRays, SeenLens, lens_effects
-from pipeline.geometry.poses import relative_pose_with_covariance
-from pipeline.geometry.transfer import VirtualView
-from pipeline.simulation.site import UNDULATION_M
+from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS, adjust_camera
+from epitransfer.pipeline.core.geometry.matches import MatchRays, SeenLens, lens_effects
+from epitransfer.pipeline.core.geometry.poses import relative_pose_with_covariance
+from epitransfer.pipeline.core.geometry.transfer import VirtualView
+from epitransfer.pipeline.depth.estimation import TOO_UNCERTAIN, DepthLimits, estimate_depths
+from epitransfer.pipeline.depth.refusals import UsualDepth, explain_no_depths
+from epitransfer.pipeline.depth.shared_errors import CommonScale, follow_lens_errors
+from epitransfer.pipeline.example.site import UNDULATION_M
 from tests.support.files.tag_damages import EditedPhoto, remove_focal_length
 from tests.support.flights import SMALL, copied, epitransfer
 from tests.support.scenes.refinement_scenes import CAMERA, placement, seen_in

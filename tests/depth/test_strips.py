@@ -5,11 +5,11 @@ from itertools import pairwise
 import numpy as np
 import pytest
 
-from pipeline.depth.strips import measure_beside_share
-from pipeline.flight import Flight
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.depth.strips import measure_beside_share
 
 _CAMERA = Camera("pinhole", 4000, 3000, 3000.0, 3000.0, 1999.5, 1499.5)
 _ALONG = np.arange(30) * 15.0

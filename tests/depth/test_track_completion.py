@@ -6,19 +6,19 @@ import cv2
 import numpy as np
 import pytest
 
-from pipeline.depth._completion import search
-from pipeline.depth._completion.options import COMPLETION_OPTIONS
-from pipeline.depth._completion.views import choose_views, label_places
-from pipeline.depth._photo_depths import DepthInputs
-from pipeline.depth.estimation import FAR_UNCONFIRMED, DepthLimits
-from pipeline.depth.tables import estimate_frames
-from pipeline.engine.tables import write_table
-from pipeline.flight import Flight, FramePair, ImageFile
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.matches import Matches, SeenLens
-from pipeline.geometry.poses import MeasuredPose, PoseCovariances, PoseSigmas, relative_pose
-from pipeline.geometry.transfer import VirtualView
-from pipeline.matching.pair_matching import matches_table
+from epitransfer.pipeline.core.files.tables import write_table
+from epitransfer.pipeline.core.flight import Flight, FramePair, ImageFile
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.matches import Matches, SeenLens
+from epitransfer.pipeline.core.geometry.poses import MeasuredPose, PoseCovariances, PoseSigmas, relative_pose
+from epitransfer.pipeline.core.geometry.transfer import VirtualView
+from epitransfer.pipeline.depth.completion import search
+from epitransfer.pipeline.depth.completion.options import COMPLETION_OPTIONS
+from epitransfer.pipeline.depth.completion.views import choose_views, label_places
+from epitransfer.pipeline.depth.estimation import FAR_UNCONFIRMED, DepthLimits
+from epitransfer.pipeline.depth.photo_depths import DepthInputs
+from epitransfer.pipeline.depth.tables import estimate_frames
+from epitransfer.pipeline.match.pair_matching import matches_table
 
 CAMERA = Camera("pinhole", 400, 300, 400.0, 400.0, 199.5, 149.5)
 WALL_M = 20.0

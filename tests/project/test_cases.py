@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from pipeline.engine.executors import _THREAD_COUNT_VARIABLES
+from epitransfer.pipeline.core.workers.executors import _THREAD_COUNT_VARIABLES
 from tests.support.cases import judge_check, list_checks, read_waiting, run_check
 from tests.support.real_data import shared_folder
 from tests.support.servers.fork_server import forked_commands

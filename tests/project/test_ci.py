@@ -8,7 +8,7 @@ from itertools import combinations
 import pytest
 import yaml
 
-from pipeline.engine.extras import EXTRAS
+from epitransfer.pipeline.core.extras import EXTRAS
 from tests.support.ci import plans
 from tests.support.ci.changes import choose_test_files, git, list_changes
 from tests.support.ci.journal import read_journal, read_journals
@@ -136,23 +136,23 @@ def test_a_step_fails_without_tests_but_not_if_they_have_run_before(project, cap
         ({"pipeline/depth/checks.py"}, 29, "cheap room", "costly"),
         ({"pipeline/depth/checks.py", "tests/depth/test_costly.py"}, 25, "costly room", "cheap"),
         # A file without stored times counts as an average one, of 10 s.
-        ({"pipeline/report/page.js"}, 10, "new", ""),
-        ({"pipeline/report/page.js"}, 9, "", "new"),
+        ({"pipeline/products/report/page.js"}, 10, "new", ""),
+        ({"pipeline/products/report/page.js"}, 9, "", "new"),
     ],
 )
 def test_a_change_calls_for_the_tests_that_fit(tmp_path, changes, budget_s, chosen, left_out):
     files = {
-        "tests/stages/test_cheap.py": ("from pipeline.depth import checks", 10.0),
-        "tests/depth/test_costly.py": ("from pipeline.depth.checks import mask", 20.0),
+        "tests/stages/test_cheap.py": ("from epitransfer.pipeline.depth import checks", 10.0),
+        "tests/depth/test_costly.py": ("from epitransfer.pipeline.depth.checks import mask", 20.0),
         "tests/depth/test_room.py": ("", 2.0),
-        "tests/depth/test_done.py": ("import pipeline.depth.checks", 8.0),
+        "tests/depth/test_done.py": ("import epitransfer.pipeline.depth.checks", 8.0),
         "tests/project/test_manual.py": ("PAGES = 'docs'", 10.0),
         "tests/project/test_make.py": ("RULES = 'Makefile'", 10.0),
-        "tests/report/test_new.py": ("", None),
+        "tests/products/report/test_new.py": ("", None),
     }
     for path, (imports, _) in files.items():
         write(tmp_path / path, SLOW_TEST.format(imports=imports))
-    write(tmp_path / "tests/depth/test_quick.py", "import pipeline.depth.checks\n")
+    write(tmp_path / "tests/depth/test_quick.py", "import epitransfer.pipeline.depth.checks\n")
     seconds = {f"{path}::test_it": test_s for path, (_, test_s) in files.items() if test_s}
     choice = choose_test_files(tmp_path, changes, seconds, {"tests/depth/test_done.py::test_it"}, budget_s)
     names = [" ".join(path.rpartition("test_")[2].removesuffix(".py") for path in paths) for paths in choice]

@@ -13,33 +13,33 @@ import numpy as np
 import pytest
 from numba.core.dispatcher import Dispatcher
 
-from pipeline.evaluation.lidar_depth import HeightField
-from pipeline.fusion import flight_fusion
-from pipeline.geometry._nearest_places import find_nearest_places
-from pipeline.geometry.cameras import Camera, ray_derivatives
-from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
-from pipeline.matching.features import mutual_matches, root_sift
-from pipeline.matching.flow_matcher import sample_bilinear
-from pipeline.matching.tracker import Tracker
-from pipeline.meshes import kernels
-from pipeline.meshes.tiles import look_at
-from pipeline.meshes.triangles import Mesh, MeshPart
-from pipeline.meshes.views import draw_parts, project, projection_matrix
-from pipeline.orientation.quick_sift import detect_features
-from pipeline.rasters import kernels as raster_kernels
-from pipeline.rasters.grid import Grid, Relief
-from pipeline.rasters.gridding import Layer, average_cells, fill_surface
-from pipeline.rasters.ortho.kernels import add_squares, sample_cells
-from pipeline.rasters.sight import Obstacles
-from pipeline.simulation.flight import simulate_trajectory
-from pipeline.simulation.renderer import Renderer, Shader, camera_rays
-from pipeline.simulation.site import Site
-from pipeline.simulation.surfaces import NoiseTexture
-from pipeline.stereo.completion import complete_depths
-from pipeline.stereo.consistency import RawDepths, check_depths
-from pipeline.stereo.drawing import LentMap, draw_maps
-from pipeline.stereo.sweep import GreyView, search_depths
-from pipeline.stereo.views import PinholeView
+from epitransfer.pipeline.core.geometry.cameras import Camera, ray_derivatives
+from epitransfer.pipeline.core.geometry.nearest_places import find_nearest_places
+from epitransfer.pipeline.core.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
+from epitransfer.pipeline.example.flight import simulate_trajectory
+from epitransfer.pipeline.example.renderer import Renderer, Shader, camera_rays
+from epitransfer.pipeline.example.site import Site
+from epitransfer.pipeline.example.surfaces import NoiseTexture
+from epitransfer.pipeline.fuse import flight_fusion
+from epitransfer.pipeline.ingest.orientation.quick_sift import detect_features
+from epitransfer.pipeline.match.features import mutual_matches, root_sift
+from epitransfer.pipeline.match.flow_matcher import sample_bilinear
+from epitransfer.pipeline.match.tracker import Tracker
+from epitransfer.pipeline.products.meshes import kernels
+from epitransfer.pipeline.products.meshes.tiles import look_at
+from epitransfer.pipeline.products.meshes.triangles import Mesh, MeshPart
+from epitransfer.pipeline.products.meshes.views import draw_parts, project, projection_matrix
+from epitransfer.pipeline.products.rasters import kernels as raster_kernels
+from epitransfer.pipeline.products.rasters.grid import Grid, Relief
+from epitransfer.pipeline.products.rasters.gridding import Layer, average_cells, fill_surface
+from epitransfer.pipeline.products.rasters.ortho.kernels import add_squares, sample_cells
+from epitransfer.pipeline.products.rasters.sight import Obstacles
+from epitransfer.pipeline.products.stereo.completion import complete_depths
+from epitransfer.pipeline.products.stereo.consistency import RawDepths, check_depths
+from epitransfer.pipeline.products.stereo.drawing import LentMap, draw_maps
+from epitransfer.pipeline.products.stereo.sweep import GreyView, search_depths
+from epitransfer.pipeline.products.stereo.views import PinholeView
+from epitransfer.pipeline.score.lidar_depth import HeightField
 from tests.support.scenes.refinement_scenes import (
     Errors,
     chained,
@@ -177,7 +177,7 @@ def drop_places(loop, result, arguments):
 def test_python_gives_the_results_of_the_compiled_loops(work, monkeypatch):
     # Loops that call others can be compiled only before these are replaced.
     work()
-    modules = [module for name, module in sys.modules.items() if name.startswith("pipeline.")]
+    modules = [module for name, module in sys.modules.items() if name.startswith("epitransfer.pipeline.")]
     loops = [(module, *item) for module in modules for item in vars(module).items() if isinstance(item[1], Dispatcher)]
     calls = defaultdict(list)
 
@@ -207,6 +207,6 @@ def test_python_gives_the_results_of_the_compiled_loops(work, monkeypatch):
 
 @pytest.mark.slow
 def test_a_second_process_compiles_nothing():
-    command = [sys.executable, "-c", "from stages.commands import workers; workers.compile_all()"]
+    command = [sys.executable, "-c", "from epitransfer.stages.commands import workers; workers.compile_all()"]
     subprocess.run(command, check=True)
     assert subprocess.run(command, check=True, capture_output=True, text=True).stderr == ""

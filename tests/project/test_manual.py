@@ -12,7 +12,7 @@ from pathlib import Path
 import laspy
 import pytest
 
-from pipeline.engine.findings import FINDINGS, Doubt
+from epitransfer.pipeline.quality.findings import FINDINGS, Doubt
 from tests.support.flights import epitransfer
 from tests.support.manual import DOCS, PROJECT, list_task_pages, read_examples
 

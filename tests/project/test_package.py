@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from hatchling.builders.wheel import WheelBuilder
 
-from pipeline.engine.versions import source_digest
+from epitransfer.pipeline.core.versions import source_digest
 
 pytestmark = pytest.mark.slow
 
@@ -30,24 +30,29 @@ def python(installed: Path, folder: Path, *words: str) -> subprocess.CompletedPr
     )
 
 
-def test_the_wheel_has_the_same_code_with_its_types(installed: Path, tmp_path: Path) -> None:
-    (tmp_path / "schemas").mkdir()
-    code = "from epitransfer import *; import pipeline.engine.versions as v; print(v.source_digest(), v.__file__)"
+def test_the_wheel_has_the_same_code_under_one_name(installed: Path, tmp_path: Path) -> None:
+    code = "from epitransfer.pipeline.core import versions as v; print(v.source_digest(), v.__file__)"
     done = python(installed, tmp_path, "-c", code)
     assert done.stdout.startswith(f"{source_digest()} {installed}"), done.stderr
-    assert {one.parent.name for one in installed.glob("*/py.typed")} == {"epitransfer", "pipeline", "schemas", "stages"}
+    assert [one.name for one in installed.iterdir() if one.suffix != ".dist-info"] == ["epitransfer"]
+    assert all((installed / "epitransfer" / name).is_file() for name in ("py.typed", "workflows/season.mk"))
 
 
-@pytest.mark.parametrize("name", ["schemas.py", "pipeline/__init__.py", "stages.py"])
-def test_the_command_works_and_python_names_the_file_in_the_way(installed: Path, tmp_path: Path, name: str) -> None:
-    (tmp_path / name).parent.mkdir(exist_ok=True)
-    (tmp_path / name).write_text("raise SystemExit('the module of the user ran')")
-    assert "frame_id" in python(installed, tmp_path, "-m", "epitransfer", "schema", "frames").stdout
-    assert f"where    {tmp_path / name}\n" in python(installed, tmp_path, "-c", "from epitransfer import run").stderr
+@pytest.mark.parametrize("is_editable", [False, True])
+def test_the_modules_of_a_user_stay_theirs(installed: Path, tmp_path: Path, is_editable: bool) -> None:
+    (tmp_path / "stages").mkdir()
+    for name in ("pipeline.py", "schemas.py", "stages/mine.py"):
+        (tmp_path / name).write_text("owner = 'user'")
+    code = "from epitransfer import *; import pipeline, schemas, stages.mine as m"
+    code += "; print(pipeline.owner, schemas.owner, m.owner)"
+    site = tmp_path if is_editable else installed
+    assert python(site, tmp_path, "-c", code).stdout.split() == ["user"] * 3
+    assert "frame_id" in python(site, tmp_path, "-m", "epitransfer", "schema", "frames").stdout
 
 
 def test_a_run_imports_no_slow_library_that_it_does_not_need() -> None:
-    stages = "stages.ingest, stages.pair, stages.match, stages.refine, stages.depth, stages.fuse, stages.score"
-    code = f"import sys, stages.commands.run, stages.commands.workers, {stages}; print(*sys.modules)"
+    names = ("commands.run", "commands.workers", "ingest", "pair", "match", "refine", "depth", "fuse", "score")
+    modules = ", ".join(f"epitransfer.stages.{name}" for name in names)
+    code = f"import sys, {modules}; print(*sys.modules)"
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
     assert not {"pandas", "scipy.stats", "scipy.optimize", "scipy.fft", "fsspec", "torch", "plotly"} & {*imported}

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from stages.runs.workflow import resolve_workflow
+from epitransfer.stages.engine.workflow import resolve_workflow
 
 PROJECT = Path(__file__).parents[2]
 RECIPES = sorted((PROJECT / "workflows").glob("*.toml"))

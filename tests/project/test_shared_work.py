@@ -6,9 +6,9 @@ from unittest import mock
 
 import pytest
 
-import stages.depth
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.runner import PERFORMANCE_FIELDS
+import epitransfer.stages.depth
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.runner import PERFORMANCE_FIELDS
 from tests.support.flights import copied, epitransfer, outputs
 from tests.support.shared_stages import shared_stages
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.shares_stages
 def test_a_shared_stage_is_computed_once_for_each_setting(small_run, tmp_path):
     found = []
-    with mock.patch.object(stages.depth, "run", wraps=stages.depth.run) as computed:
+    with mock.patch.object(epitransfer.stages.depth, "run", wraps=epitransfer.stages.depth.run) as computed:
         for number, range_m in enumerate((61.5, 61.5, 51.5)):
             run = copied(small_run, tmp_path / str(number))
             epitransfer("depth", run, f"--set=depth.max_range_m={range_m}").check_returncode()
@@ -29,7 +29,7 @@ def test_a_shared_stage_is_computed_once_for_each_setting(small_run, tmp_path):
 
 
 def count_computed_depths(run):
-    with mock.patch.object(stages.depth, "run", wraps=stages.depth.run) as computed:
+    with mock.patch.object(epitransfer.stages.depth, "run", wraps=epitransfer.stages.depth.run) as computed:
         epitransfer("depth", run, "--set=depth.max_range_m=41.5").check_returncode()
     return computed.call_count
 
@@ -57,6 +57,6 @@ def test_a_forked_command_answers_as_a_new_process_which_another_variable_starts
 
     forked = call()
     new = call(PYTHONPROFILEIMPORTTIME="1")
-    assert b"stages.commands.app" in new.stderr
+    assert b"epitransfer.stages.commands.app" in new.stderr
     said = [line for line in new.stderr.splitlines() if not line.startswith(b"import time:")]
     assert (forked.returncode, forked.stdout, forked.stderr.splitlines()) == (new.returncode, new.stdout, said)

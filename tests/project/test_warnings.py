@@ -6,7 +6,10 @@ import numpy as np
 import pytest
 
 
-@pytest.mark.parametrize("module", ["pipeline.measuring.volume", "stages.fuse", "schemas", __name__])
+@pytest.mark.parametrize(
+    "module",
+    ["epitransfer.pipeline.products.measuring.volume", "epitransfer.stages.fuse", "epitransfer.schemas", __name__],
+)
 def test_a_warning_of_ours_is_an_error(module):
     with pytest.raises(UserWarning):
         warnings.warn_explicit("careless", UserWarning, "file.py", 1, module)

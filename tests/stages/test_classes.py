@@ -5,7 +5,6 @@ import sqlite3
 from contextlib import closing
 
 import duckdb
-import epitransfer as api
 import laspy
 import numpy as np
 import pyarrow.csv
@@ -15,6 +14,7 @@ import rasterio
 import shapely
 import shapely.affinity
 
+import epitransfer as api
 from tests.support.flights import copied, epitransfer
 from tests.support.web_page import write_outline
 

@@ -11,15 +11,15 @@ import pytest
 import rasterio
 from scipy.spatial import cKDTree
 
-from pipeline.engine.errors import InputError
-from pipeline.flight import numpy_columns
-from pipeline.images import cache
-from pipeline.points.geoparquet import PointDataset, coordinates
-from pipeline.readers.files import find_images
-from pipeline.stereo import dense_photos, dense_tiles
-from pipeline.stereo.options import DenseOptions
-from stages import dense as dense_stage
-from stages.commands.api import open_run
+from epitransfer.pipeline.core.errors import InputError
+from epitransfer.pipeline.core.flight import numpy_columns
+from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinates
+from epitransfer.pipeline.inputs.images import cache
+from epitransfer.pipeline.inputs.readers.files import find_images
+from epitransfer.pipeline.products.stereo import dense_photos, dense_tiles
+from epitransfer.pipeline.products.stereo.options import DenseOptions
+from epitransfer.stages.commands.api import open_run
+from epitransfer.stages.products import dense as dense_stage
 from tests.support.flights import SMALL, change_manifest, copied, epitransfer, outputs, run_flight
 
 # A depth map has no place on a map.

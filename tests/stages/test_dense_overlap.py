@@ -8,10 +8,15 @@ import numpy as np
 import pytest
 from scipy.spatial import cKDTree
 
-from pipeline.points.geoparquet import PointDataset, coordinates
-from pipeline.simulation.solids import Pole
-from pipeline.stereo import dense_photos
-from pipeline.stereo.depth_files import depth_map_path, local_sigma_path, read_depth_map, read_local_sigma
+from epitransfer.pipeline.core.files.depth_files import (
+    depth_map_path,
+    local_sigma_path,
+    read_depth_map,
+    read_local_sigma,
+)
+from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinates
+from epitransfer.pipeline.example.solids import Pole
+from epitransfer.pipeline.products.stereo import dense_photos
 from tests.support.flights import copied, epitransfer, outputs
 from tests.support.scenes.suburb import CAMERA, FLYING_M, build_suburb, write_suburb
 

@@ -7,9 +7,9 @@ import pandas as pd
 import pytest
 import rasterio
 
-from pipeline.flight import camera_poses_from_table
-from pipeline.report.photo_figures import find_epipole
-from pipeline.report.run_data import RunData
+from epitransfer.pipeline.core.flight import camera_poses_from_table
+from epitransfer.pipeline.products.report.photo_figures import find_epipole
+from epitransfer.pipeline.products.report.run_data import RunData
 from tests.support.flights import copied, epitransfer, run_flight
 from tests.support.real_data import PROJECT
 from tests.support.truth.flight_truth import facts

@@ -3,12 +3,12 @@
 import json
 import re
 
-import epitransfer as package
 import geopandas
 import laspy
 import pytest
 
-from pipeline.engine.lengths import label_lengths
+import epitransfer as package
+from epitransfer.pipeline.core.lengths import label_lengths
 from tests.support.flights import copied, epitransfer, tree
 
 METRES = re.compile(r"[\d}] (?:c?m|ha)\b|\(m\)|m²|\bmetres?\b")

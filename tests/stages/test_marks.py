@@ -1,9 +1,9 @@
 import json
 
-import epitransfer as package
 import pytest
 
-from pipeline.readers.text.control_points import load_control_points
+import epitransfer as package
+from epitransfer.pipeline.inputs.readers.text.control_points import load_control_points
 from tests.support.flights import change_manifest, copied, epitransfer, tree
 
 

@@ -13,15 +13,15 @@ import pytest
 from pyproj import Transformer
 from scipy.spatial.transform import Rotation
 
-from pipeline.engine.facts import PlacedBy, RunFacts, require
-from pipeline.engine.findings import Doubt
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.verdict import judge_run
-from pipeline.flight import numpy_columns
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.rotations import rotation_from_vector
-from pipeline.simulation.flight import Trajectory
-from pipeline.simulation.site import COMPOUND_CRS, grid_from_enu
+from epitransfer.pipeline.core.facts import PlacedBy, RunFacts, require
+from epitransfer.pipeline.core.flight import numpy_columns
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.rotations import rotation_from_vector
+from epitransfer.pipeline.example.flight import Trajectory
+from epitransfer.pipeline.example.site import COMPOUND_CRS, grid_from_enu
+from epitransfer.pipeline.quality.findings import Doubt
+from epitransfer.pipeline.quality.verdict import judge_run
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.flights import BuildOnce, epitransfer
 from tests.support.scenes.marked_survey import ROW, SITE, mark_points, write_gcp_list, write_loose_photos
 

@@ -14,11 +14,11 @@ import rasterio
 import shapely
 from pyproj import CRS, Geod
 
-from pipeline.engine.digests import digest_json
-from pipeline.engine.layout import PRODUCTS
-from pipeline.engine.run_folder import RunFolder
-from pipeline.exports.seamlines import write_seamlines_dxf
-from stages.runs.registry import STAGES
+from epitransfer.pipeline.core.files.digests import digest_json
+from epitransfer.pipeline.core.files.layout import PRODUCTS
+from epitransfer.pipeline.products.exports.seamlines import write_seamlines_dxf
+from epitransfer.stages.engine.registry import STAGES
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.flights import change_manifest, copied, epitransfer, outputs, tree
 from tests.support.product_runs import find_square, run_site, write_outlines
 
@@ -224,7 +224,7 @@ def test_patches_outside_the_area_are_left_out(small_run, tmp_path):
     area = write_outlines(tmp_path / "a.geojson", (shapely.Point(min(spots.values())).buffer(2.0), {}))
     with pytest.MonkeyPatch.context() as patch:
         # The site is hardly wider than the margin around an area.
-        patch.setattr("stages.orthophoto._MARGIN_M", 3.0)
+        patch.setattr("epitransfer.stages.products.orthophoto._MARGIN_M", 3.0)
         done = export(run, tmp_path / "o.tif", "--product", "orthophoto", "--cell", 0.3, "--area", area)
         assert "mended in 1 outline" in done.stdout
 

@@ -16,12 +16,12 @@ import shapely
 from rasterio.warp import reproject
 from scipy import ndimage
 
-from pipeline.classes import class_map
-from pipeline.engine.run_folder import RunFolder
-from pipeline.images import reading
-from pipeline.meshes import model
-from pipeline.rasters import surface, terrain
-from stages.runs import plan
+from epitransfer.pipeline.inputs.images import reading
+from epitransfer.pipeline.products.classes import class_map
+from epitransfer.pipeline.products.meshes import model
+from epitransfer.pipeline.products.rasters import surface, terrain
+from epitransfer.stages.engine import plan
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.flights import copied, epitransfer, outputs, tree
 from tests.support.web_page import write_outline
 

@@ -8,9 +8,9 @@ import laspy
 import numpy as np
 import pytest
 
-from pipeline.engine.findings import Doubt
-from pipeline.engine.run_folder import RunFolder
-from pipeline.simulation.site import ORIGIN, grid_from_enu
+from epitransfer.pipeline.example.site import ORIGIN, grid_from_enu
+from epitransfer.pipeline.quality.findings import Doubt
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.flights import copied, epitransfer
 from tests.support.scenes.everyday_jobs import (
     HEIGHT_M,

@@ -13,12 +13,12 @@ import shapely
 from pyproj import CRS, Transformer
 from scipy.interpolate import griddata
 
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.geodesy.site_grid import in_map_grid, is_same_site_grid, place_site_grid
-from pipeline.measuring.areas import place_outlines
-from pipeline.points.geoparquet import PointDataset
-from pipeline.readers.text.outlines import read_outlines
-from pipeline.simulation.site import ORIGIN, grid_from_enu
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geodesy.site_grid import in_map_grid, is_same_site_grid, place_site_grid
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.example.site import ORIGIN, grid_from_enu
+from epitransfer.pipeline.inputs.readers.text.outlines import read_outlines
+from epitransfer.pipeline.products.measuring.areas import place_outlines
 from tests.support.files.lidar_files import write_tile
 from tests.support.flights import copied, epitransfer
 from tests.support.truth.flight_truth import facts

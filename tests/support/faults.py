@@ -20,7 +20,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-import stages.commands.app
+import epitransfer.stages.commands.app
 from tests.support.flights import ALL_STAGES as STAGES
 from tests.support.flights import copied, outputs
 
@@ -43,7 +43,7 @@ def attempt(arguments: list[str], log: Path, below: Path, nth: int, number: int)
             library = ctypes.CDLL(None)
             library.faults_counted.restype = ctypes.c_long
             library.faults_arm(os.fsencode(below), ctypes.c_long(nth), number, number == errno.ENOSPC)
-            code = stages.commands.app.run(arguments)
+            code = epitransfer.stages.commands.app.run(arguments)
             sys.stdout.flush()
             sys.stderr.flush()
             calls = library.faults_counted()

@@ -24,19 +24,19 @@ from filelock import FileLock
 from PIL import Image
 from PIL.ExifTags import GPS, IFD
 
-from pipeline.engine.digests import digest_json
-from pipeline.engine.executors import ProcessExecutor
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.geometry.cameras import Camera, LensSigmas
-from pipeline.simulation.example import write_example
-from pipeline.simulation.flight import ALL_ERRORS, FlightErrors
-from pipeline.simulation.renderer import CAMERA
-from pipeline.simulation.site import ORIGIN
-from stages.commands.app import run as command_line
+from epitransfer.pipeline.core.files.digests import digest_json
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geometry.cameras import Camera, LensSigmas
+from epitransfer.pipeline.core.workers.executors import ProcessExecutor
+from epitransfer.pipeline.example.example import write_example
+from epitransfer.pipeline.example.flight import ALL_ERRORS, FlightErrors
+from epitransfer.pipeline.example.renderer import CAMERA
+from epitransfer.pipeline.example.site import ORIGIN
+from epitransfer.stages.commands.app import run as command_line
 
 # The example's camera at a third of its size: the same lens, a flight in seconds.
 SMALL = CAMERA.resize(480, 360)
-PROGRAM = (sys.executable, "-c", "from stages.commands.app import main; main()")
+PROGRAM = (sys.executable, "-c", "from epitransfer.stages.commands.app import main; main()")
 # The fixture `build_once`: from a name and a function that writes a new folder, to that folder.
 BuildOnce = Callable[[str, Callable[[Path], object]], Path]
 _PLACE = ("Latitude", "Longitude")

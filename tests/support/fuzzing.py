@@ -16,8 +16,8 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.engine.errors import InputError, MissingInformationError, UsageError
-from pipeline.readers.flight_log import FlightLog
+from epitransfer.pipeline.core.errors import InputError, MissingInformationError, UsageError
+from epitransfer.pipeline.inputs.readers.flight_log import FlightLog
 
 SLOWEST_S = 5.0
 MOST_BYTES = 1 << 30

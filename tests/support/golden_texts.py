@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from stages.commands.app import run as command_line
+from epitransfer.stages.commands.app import run as command_line
 from tests.support.flights import preloaded_workers
 
 GOLDEN = Path(__file__).parents[1] / "golden"

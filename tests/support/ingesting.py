@@ -8,11 +8,11 @@ from typing import Any
 
 import pyarrow as pa
 
-from pipeline.engine._threads import ONE_THREAD
-from pipeline.engine.stage import Context
-from schemas import TABLES
-from stages.ingest import run
-from stages.runs.settings import IngestConfig
+from epitransfer.pipeline.core.workers.threads import ONE_THREAD
+from epitransfer.schemas import TABLES
+from epitransfer.stages.engine.settings import IngestConfig
+from epitransfer.stages.engine.stage import Context
+from epitransfer.stages.ingest import run
 from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
 
 

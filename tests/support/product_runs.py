@@ -9,7 +9,7 @@ from pathlib import Path
 import numpy as np
 import shapely
 
-from pipeline.points.geoparquet import PointDataset, coordinates
+from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinates
 from tests.support.flights import epitransfer
 
 _WORKFLOW = """

@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from pipeline.engine.run_folder import RunFolder
-from pipeline.report.figures import (
+from epitransfer.pipeline.products.report.figures import (
     Figure,
 )
-from pipeline.report.run_data import RunData
-from stages.runs.registry import STAGES
+from epitransfer.pipeline.products.report.run_data import RunData
+from epitransfer.stages.engine.registry import STAGES
+from epitransfer.stages.engine.run_folder import RunFolder
 
 
 def axis_titles(figure: Figure) -> dict[str, str]:

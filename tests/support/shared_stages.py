@@ -8,10 +8,10 @@ from dataclasses import replace
 from functools import partial
 from unittest import mock
 
-from pipeline.engine.digests import digest_json
-from pipeline.engine.run_folder import output_name
-from pipeline.engine.stage import read_setting_part
-from stages.runs import plan
+from epitransfer.pipeline.core.files.digests import digest_json
+from epitransfer.stages.engine import plan
+from epitransfer.stages.engine.run_folder import output_name
+from epitransfer.stages.engine.stage import read_setting_part
 from tests.support import cpu_times
 
 # Their results name the folders of one test.

@@ -6,22 +6,26 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.evaluation.cloud_comparison import CloudSums, NearbyReturns, _compare
-from pipeline.geodesy.enu import AUTO_DATUM
-from pipeline.geodesy.vertical_datums import GeoidSetting
-from pipeline.geometry.arrays import Bools, Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.georeferencing._located_photos import locate_photos
-from pipeline.georeferencing.exposure_marks import MarkAssignment, MarkFile, assign_marks
-from pipeline.georeferencing.ingest_tables import IngestTables, select_logged_records, tabulate_log
-from pipeline.readers.bags.bag_sensor_data import encode_image_message, read_image_messages, skip_damaged_image
-from pipeline.readers.flight_log import Nanoseconds, nearest_index
-from pipeline.readers.photos.calibration_files import parse_stated_camera
-from pipeline.readers.photos.photo_records import PhotoRecord
-from pipeline.readers.photos.pose_accuracy import LoggedSigmas
-from pipeline.readers.photos.video import decode_frames, index_video
-from pipeline.refinement.flight.bundle_adjustment import AdjustmentInputs, adjust_flight
-from pipeline.refinement.flight.options import DEFAULT_OPTIONS
+from epitransfer.pipeline.core.geodesy.enu import AUTO_DATUM
+from epitransfer.pipeline.core.geodesy.vertical_datums import GeoidSetting
+from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.ingest.georeferencing.exposure_marks import MarkAssignment, MarkFile, assign_marks
+from epitransfer.pipeline.ingest.georeferencing.ingest_tables import IngestTables, select_logged_records, tabulate_log
+from epitransfer.pipeline.ingest.georeferencing.located_photos import locate_photos
+from epitransfer.pipeline.inputs.readers.bags.bag_sensor_data import (
+    encode_image_message,
+    read_image_messages,
+    skip_damaged_image,
+)
+from epitransfer.pipeline.inputs.readers.flight_log import Nanoseconds, nearest_index
+from epitransfer.pipeline.inputs.readers.photos.calibration_files import parse_stated_camera
+from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
+from epitransfer.pipeline.inputs.readers.photos.pose_accuracy import LoggedSigmas
+from epitransfer.pipeline.inputs.readers.photos.video import decode_frames, index_video
+from epitransfer.pipeline.refine.flight.bundle_adjustment import AdjustmentInputs, adjust_flight
+from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS
+from epitransfer.pipeline.score.cloud_comparison import CloudSums, NearbyReturns, _compare
 
 
 def parse_calibration(data: bytes, where: str = "") -> Camera:

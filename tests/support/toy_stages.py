@@ -8,15 +8,15 @@ import numpy as np
 import pyarrow as pa
 from pydantic import Field
 
-from pipeline.engine._datasets import map_to_dataset
-from pipeline.engine.config import Configuration, resolve_configuration
-from pipeline.engine.errors import EmptyResultError
-from pipeline.engine.executors import Executor, SerialExecutor
-from pipeline.engine.progress import ProgressReporter
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.runner import run_stage, stage_state
-from pipeline.engine.stage import Context, Stage, StageConfig
-from schemas import CLOCKS, MATCHES
+from epitransfer.pipeline.core.errors import EmptyResultError
+from epitransfer.pipeline.core.files.datasets import map_to_dataset
+from epitransfer.pipeline.core.progress import ProgressReporter
+from epitransfer.pipeline.core.workers.executors import Executor, SerialExecutor
+from epitransfer.schemas import CLOCKS, MATCHES
+from epitransfer.stages.engine.config import Configuration, resolve_configuration
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.runner import run_stage, stage_state
+from epitransfer.stages.engine.stage import Context, Stage, StageConfig
 
 
 class MakeConfig(StageConfig):

@@ -12,7 +12,7 @@ import numpy as np
 import pandas as pd
 from scipy.spatial import KDTree
 
-from pipeline.report.web_pages import read_site
+from epitransfer.pipeline.products.report.web_pages import read_site
 from tests.support.browser import Tab
 from tests.support.web_page import WebPage, read_script
 

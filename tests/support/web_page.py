@@ -18,7 +18,7 @@ import shapely
 from PIL import Image
 from scipy.spatial import KDTree
 
-from pipeline.report.web_pages import read_site
+from epitransfer.pipeline.products.report.web_pages import read_site
 from tests.support.browser import Tab, chromium
 
 DESKTOP, PHONE = (1366, 768), (390, 844)

@@ -13,12 +13,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import epitransfer
 import laspy
 import numpy as np
 import pyarrow.parquet as pq
 import pyogrio
 import rasterio
+
+import epitransfer
 
 PROGRAM = (sys.executable, "-m", "epitransfer")
 EXPORTS = {

@@ -9,7 +9,6 @@ from functools import partial
 from pathlib import Path
 from unittest.mock import ANY
 
-import epitransfer
 import numpy as np
 import psutil
 import pyarrow.parquet as pq
@@ -17,7 +16,8 @@ import pytest
 import rasterio
 import shapely
 
-from stages.commands.child_process import call_in_child
+import epitransfer
+from epitransfer.stages.commands.child_process import call_in_child
 from tests.support import flights
 from tests.support.scenes.volume_scenes import areas
 

@@ -18,12 +18,12 @@ import shapely
 from pyproj import Transformer
 from rasterio.enums import ColorInterp
 
-from pipeline.points.geoparquet import coordinates
-from stages.commands.api import open_run
+from epitransfer.pipeline.core.points.geoparquet import coordinates
+from epitransfer.stages.commands.api import open_run
 from tests.support.flights import copied, epitransfer
 from tests.support.web_page import write_outline
 
-pytestmark = pytest.mark.filterwarnings("ignore::stages.commands.api.VerdictWarning")
+pytestmark = pytest.mark.filterwarnings("ignore::epitransfer.stages.commands.api.VerdictWarning")
 
 
 def write_outlines(path: Path, **polygons: shapely.Geometry) -> Path:

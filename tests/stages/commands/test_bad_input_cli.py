@@ -15,8 +15,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from stages.commands.app import environment_error
-from stages.commands.app import run as command_line
+from epitransfer.stages.commands.app import environment_error
+from epitransfer.stages.commands.app import run as command_line
 from tests.support.files.bad_photos import BAD
 from tests.support.files.photo_files import exif_block, write_photo
 from tests.support.files.photo_folders import photos_of, run_of

@@ -3,9 +3,9 @@
 import numpy as np
 import pytest
 
-from pipeline.engine._flight_days import DAY_NS
-from stages.commands._season.card_photos import CardPhoto
-from stages.commands._season.earlier_photos import find_earlier_flights
+from epitransfer.pipeline.core.flight_days import DAY_NS
+from epitransfer.stages.commands.seasons.card_photos import CardPhoto
+from epitransfer.stages.commands.seasons.earlier_photos import find_earlier_flights
 
 WEST, EAST, SITE = range(4), range(4, 8), range(8)
 

@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from pipeline.engine.errors import (
+from epitransfer.pipeline.core.errors import (
     EmptyResultError,
     EpiTransferError,
     InputError,
@@ -28,8 +28,8 @@ from pipeline.engine.errors import (
     TooManyFailuresError,
     UsageError,
 )
-from stages.commands import app
-from stages.commands.app import COMMANDS
+from epitransfer.stages.commands import app
+from epitransfer.stages.commands.app import COMMANDS
 from tests.support.flights import ALL_STAGES, PROGRAM, STAGES, change_manifest, copied, epitransfer
 from tests.support.golden_texts import compared, spoken
 
@@ -67,7 +67,7 @@ def test_every_command_has_help(name: str, capsys: pytest.CaptureFixture[str]) -
 @pytest.mark.parametrize("arguments", [("--help",), ("--version",), ("nosuch",), ()])
 def test_nothing_heavy_is_loaded_before_a_command_is_known(arguments: tuple[str, ...]) -> None:
     code = (
-        "import sys; from stages.commands.app import run; code = run(sys.argv[1:]);"
+        "import sys; from epitransfer.stages.commands.app import run; code = run(sys.argv[1:]);"
         f"print([name for name in {HEAVY!r} if name in sys.modules], file=sys.stderr); sys.exit(code)"
     )
     done = subprocess.run([sys.executable, "-c", code, *arguments], capture_output=True, text=True, check=False)
@@ -78,7 +78,7 @@ def test_nothing_heavy_is_loaded_before_a_command_is_known(arguments: tuple[str,
 def test_numeric_libraries_run_on_one_thread_from_the_start() -> None:
     """Their own threads would change last digits with the number of cores."""
     code = (
-        "import os, sys, stages.commands.app as app\n"
+        "import os, sys, epitransfer.stages.commands.app as app\n"
         "shown = lambda: os.environ['OMP_NUM_THREADS'] + str('numpy' in sys.modules)\n"
         "app.run = lambda arguments: sys.stdout.write(shown()) * 0\n"
         "app.main()"
@@ -378,7 +378,7 @@ def test_every_outcome_has_its_exit_code(
     def raising(run: str) -> None:
         raise error
 
-    monkeypatch.setattr("stages.commands.status.command", raising)
+    monkeypatch.setattr("epitransfer.stages.commands.status.command", raising)
     code, out, err = spoken(capsys, "status", "x")
     assert (code, out) == (expected, "")
     assert ("Traceback" in err) == (expected == 1)
@@ -475,9 +475,9 @@ def test_too_many_failures_are_told_after_the_work_is_done(
 def test_a_progress_line_is_json_where_there_is_no_terminal(
     small_flight: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("pipeline.engine.progress.INTERVAL_S", 0.001)
+    monkeypatch.setattr("epitransfer.pipeline.core.progress.INTERVAL_S", 0.001)
     # On a busy machine, the first step could begin before the first line is due.
-    monkeypatch.setattr("pipeline.steps._recordings.find_videos", lambda _: time.sleep(0.2) or [])
+    monkeypatch.setattr("epitransfer.pipeline.ingest.recordings.find_videos", lambda _: time.sleep(0.2) or [])
     code, _, err = spoken(
         capsys, "run", small_flight / "workflow.toml", "--out", tmp_path / "run", "--jobs", "1", "--to", "ingest"
     )
@@ -501,7 +501,7 @@ def test_the_installed_command_is_this_one(small_run: Path) -> None:
     )
     assert done.returncode == 0
     assert json.loads(done.stdout) == json.loads(epitransfer("status", small_run, "--json").stdout)
-    assert app.main.__module__ == "stages.commands.app"
+    assert app.main.__module__ == "epitransfer.stages.commands.app"
 
 
 def test_an_export_of_a_missing_run_needs_no_cluster(tmp_path: Path) -> None:

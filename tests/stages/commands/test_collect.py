@@ -17,7 +17,7 @@ import pytest
 import rasterio
 from pystac.validation import JsonSchemaSTACValidator
 
-from pipeline.engine.output_folder import OutputFolder
+from epitransfer.pipeline.core.files.output_folder import OutputFolder
 from tests.support.flights import change_manifest, copied, epitransfer, tree
 from tests.support.renamed_runs import copy_as_flight
 

@@ -4,7 +4,6 @@ import json
 import shutil
 from functools import partial
 
-import epitransfer as package
 import numpy as np
 import pandas as pd
 import pypdfium2
@@ -12,6 +11,7 @@ import pytest
 import rasterio
 import shapely
 
+import epitransfer as package
 from tests.support.flights import change_manifest, epitransfer, epitransfer_process
 from tests.support.season_cards import list_control_rows, write_flight
 from tests.support.web_page import write_outline

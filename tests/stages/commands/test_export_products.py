@@ -14,10 +14,10 @@ from pyproj import Transformer
 from scipy.spatial import KDTree
 from scipy.spatial.transform import Rotation
 
-from pipeline.engine.tables import read_table
-from pipeline.flight import Flight
-from pipeline.points.geoparquet import PointDataset, coordinates
-from pipeline.rasters.ground_view import shows_ground
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinates
+from epitransfer.pipeline.products.rasters.ground_view import shows_ground
 from tests.support.flights import copied, epitransfer, read_near_points
 
 

@@ -6,7 +6,7 @@ import numpy as np
 import rasterio
 from PIL import Image
 
-from stages.commands._folder_inputs import find_inputs
+from epitransfer.stages.commands.folder_inputs import find_inputs
 
 
 def test_rasters_exports_and_copies_are_no_photos(tmp_path):

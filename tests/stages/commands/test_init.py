@@ -9,7 +9,7 @@ import tomllib
 import numpy as np
 import pytest
 
-from pipeline.engine._accept_limits import AcceptConfig
+from epitransfer.pipeline.quality.accept_limits import AcceptConfig
 from tests.support.flights import epitransfer, tree
 
 

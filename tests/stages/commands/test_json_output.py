@@ -8,9 +8,9 @@ import pandas as pd
 import pytest
 import shapely
 
-from stages.commands.app import COMMANDS
-from stages.commands.json_output import format_json
-from stages.runs.registry import STAGES
+from epitransfer.stages.commands.app import COMMANDS
+from epitransfer.stages.commands.json_output import format_json
+from epitransfer.stages.engine.registry import STAGES
 from tests.support.files import dji_records
 from tests.support.files.flight_logs import write_logs
 from tests.support.files.video_files import write_video

@@ -13,12 +13,12 @@ import pytest
 import rasterio
 from pyproj import CRS
 
-from pipeline.engine.output_folder import OutputFolder
-from pipeline.engine.run_folder import RunFolder
-from stages.commands._season.collection import collect_cards
-from stages.commands._season.layout import Season, SeasonOptions
-from stages.commands._season.shared_inputs import FlownPhotos, select_tiles
-from stages.commands._season.table import list_flights
+from epitransfer.pipeline.core.files.output_folder import OutputFolder
+from epitransfer.stages.commands.seasons.collection import collect_cards
+from epitransfer.stages.commands.seasons.layout import Season, SeasonOptions
+from epitransfer.stages.commands.seasons.shared_inputs import FlownPhotos, select_tiles
+from epitransfer.stages.commands.seasons.table import list_flights
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.flights import epitransfer
 from tests.support.season_cards import (
     STAGES,

@@ -15,11 +15,11 @@ from pathlib import Path
 import huggingface_hub.constants
 import pytest
 
-from pipeline.engine.errors import EpiTransferError, InputError, ResourceError
-from pipeline.evaluation.baseline_models import BASELINES
-from pipeline.matching.networks import weights
-from pipeline.matching.networks.weights import KnownWeights, fetch_weights
-from stages.commands import models
+from epitransfer.pipeline.core.errors import EpiTransferError, InputError, ResourceError
+from epitransfer.pipeline.match.networks import weights
+from epitransfer.pipeline.match.networks.weights import KnownWeights, fetch_weights
+from epitransfer.pipeline.score.baseline_models import BASELINES
+from epitransfer.stages.commands import models
 from tests.support.golden_texts import compared, spoken
 from tests.support.servers.weight_server import Served, serving
 
@@ -273,7 +273,10 @@ def test_help_of_its_commands(capsys: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.slow
 def test_listing_does_not_load_torch() -> None:
-    code = "import sys; from stages.commands.app import run; run(['models', 'list']); sys.exit('torch' in sys.modules)"
+    code = (
+        "import sys; from epitransfer.stages.commands.app import run;"
+        "run(['models', 'list']); sys.exit('torch' in sys.modules)"
+    )
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, check=False).returncode == 0
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from pipeline.inspection import advise, describe
+from epitransfer.pipeline.ingest.inspection import advise, describe
 from tests.support.files.photo_files import GIMBAL, PLACE, exif_block, write_photo
 
 # A known model would have its own lens.

@@ -9,9 +9,9 @@ from unittest import mock
 import pandas as pd
 import pytest
 
-from pipeline.engine.run_folder import RunFolder
-from stages.commands._season import earlier_flight
-from stages.commands._season.layout import Season, SeasonOptions
+from epitransfer.stages.commands.seasons import earlier_flight
+from epitransfer.stages.commands.seasons.layout import Season, SeasonOptions
+from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.flights import epitransfer, tree
 from tests.support.season_cards import (
     STAGES,

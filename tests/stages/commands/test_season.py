@@ -11,17 +11,17 @@ import subprocess
 from pathlib import Path
 from unittest import mock
 
-import epitransfer as package
 import pandas as pd
 import psutil
 import pyarrow.parquet as pq
 import pytest
 
-from pipeline.engine.extras import EXTRAS, Extra
-from pipeline.report.web_list import write_list
-from stages.commands._season import steps
-from stages.commands._season.layout import Season, SeasonOptions
-from stages.commands._season.table import SeasonFlight, list_deliveries, write_table
+import epitransfer as package
+from epitransfer.pipeline.core.extras import EXTRAS, Extra
+from epitransfer.pipeline.products.report.web_list import write_list
+from epitransfer.stages.commands.seasons import steps
+from epitransfer.stages.commands.seasons.layout import Season, SeasonOptions
+from epitransfer.stages.commands.seasons.table import SeasonFlight, list_deliveries, write_table
 from tests.support.files.recordings import record_flight
 from tests.support.files.simulated_bags import write_ros2
 from tests.support.files.simulated_ulog import encode_ulog

@@ -6,12 +6,12 @@ from unittest import mock
 
 import pytest
 
-from pipeline.engine import executors
-from pipeline.engine.errors import ResourceError
-from pipeline.engine.terminal import BRIEF_PIPES
-from stages.commands._season import board, schedule
-from stages.commands._season.cards import Card, Outcome
-from stages.commands._season.layout import Season, SeasonOptions
+from epitransfer.pipeline.core.errors import ResourceError
+from epitransfer.pipeline.core.terminal import BRIEF_PIPES
+from epitransfer.pipeline.core.workers import executors
+from epitransfer.stages.commands.seasons import board, schedule
+from epitransfer.stages.commands.seasons.cards import Card, Outcome
+from epitransfer.stages.commands.seasons.layout import Season, SeasonOptions
 
 GIB = 1 << 30
 

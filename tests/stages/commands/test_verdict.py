@@ -4,7 +4,6 @@ import json
 import re
 from pathlib import Path
 
-import epitransfer as package
 import laspy
 import numpy as np
 import pyarrow.parquet as pq
@@ -14,6 +13,7 @@ import rasterio
 import shapely
 import yaml
 
+import epitransfer as package
 from tests.support.flights import change_manifest, copied, epitransfer, make_unusable
 from tests.support.scenes.volume_scenes import areas
 

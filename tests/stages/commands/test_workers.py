@@ -6,14 +6,16 @@ import sys
 
 import pytest
 
+from epitransfer.stages.engine.registry import name_module
 from tests.support.flights import STAGES, change_manifest, copied
 
 pytestmark = pytest.mark.slow
 
 _CODE = """
-from pipeline.orientation import quick_sift
-from pipeline.refinement import track_kernels
-from stages.commands import workers
+from epitransfer.stages.engine.registry import name_module
+from epitransfer.pipeline.ingest.orientation import quick_sift
+from epitransfer.pipeline.refine import track_kernels
+from epitransfer.stages.commands import workers
 workers.load_kernels(["ingest", "pair"], 2)
 for loop in quick_sift._fill_extrema, track_kernels._fill_rows:
     print(len(loop.signatures), len(loop._cache._uncached.signatures))
@@ -37,8 +39,8 @@ def test_other_processes_compile_what_the_stages_need_once(tmp_path):
 
 def test_the_loops_of_dense_are_ready_before_its_workers_start():
     code = """
-from pipeline.stereo import consistency, edge_kernels, sweep_kernels, walls
-from stages.commands import workers
+from epitransfer.pipeline.products.stereo import consistency, edge_kernels, sweep_kernels, walls
+from epitransfer.stages.commands import workers
 workers.load_kernels(["dense"], 1)
 for loop in sweep_kernels.pick_of_three, walls._grow, consistency._compare, edge_kernels.score_pixels:
     print(len(loop.signatures))
@@ -53,7 +55,9 @@ for loop in sweep_kernels.pick_of_three, walls._grow, consistency._compare, edge
 def test_a_stage_imports_no_other_stage_of_the_map(small_run, tmp_path, stage, jobs, unused):
     run = copied(small_run, tmp_path / "run")
     change_manifest(run, lambda manifest: manifest["stages"][stage].update(version=0))
-    code = "import sys; from stages.commands.app import run; assert not run(sys.argv[1:]); print(*sys.modules)"
+    code = (
+        "import sys; from epitransfer.stages.commands.app import run; assert not run(sys.argv[1:]); print(*sys.modules)"
+    )
     imported = {*subprocess.check_output([sys.executable, "-c", code, stage, run, f"--jobs={jobs}"], text=True).split()}
-    assert imported & {f"stages.{name}" for name in STAGES} == {f"stages.{stage}"}
+    assert imported & {name_module(name) for name in STAGES} == {name_module(stage)}
     assert not imported & {"pandas", "scipy.optimize", *unused}

@@ -93,7 +93,8 @@ def _estimate_costs(paths, seconds, done):
 
 
 def _name_module(path):
-    return path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+    module = path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+    return module if module.startswith(("tests", "benchmarks")) else f"epitransfer.{module}"
 
 
 def _find_room(path):
@@ -102,8 +103,7 @@ def _find_room(path):
     if top == "stages":
         return "tests/stages/"
     if top == "pipeline":
-        room = below[0].removesuffix(".py").lstrip("_")
-        return f"tests/{room}/"
+        return "/".join(["tests", *below[:-1][:2], ""])
     return None
 
 

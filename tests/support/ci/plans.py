@@ -22,18 +22,20 @@ QUICK = "not (slow or real or costly or large)"
 ALWAYS = "landing and (slow or real) or (costly or large) and not (slow or real)"
 IN_TURN = "(slow or real) and not landing"
 
-# One real use of each extra in pipeline/engine/extras.py.
+# One real use of each extra in pipeline/core/extras.py.
 USES_OF_EXTRAS = {
-    "baselines": "tests/evaluation/test_monodepth.py::test_depths_at_pixels_of_a_photo",
-    "dask": "tests/stages/runs/test_whole_run.py::test_a_dask_cluster_gives_the_same_bytes",
-    "dji": "tests/readers/logs/test_dji_record.py::test_keys_are_fetched_only_when_asked_and_then_kept",
-    "gis": "tests/exports/test_export.py::TestCopc",
-    "http": "tests/readers/test_web_server.py::test_photos_on_a_web_server_give_the_same_frames",
-    "networks": "tests/matching/networks/test_xfeat.py::test_a_network_with_any_weights_gives_features",
-    "pdf": "tests/report/test_customer_report.py::test_the_pdf_draws_checkpoints_and_ends_with_the_lens",
-    "s3": "tests/engine/test_object_storage.py::test_a_flight_in_a_bucket_gives_the_same_bytes",
-    "video": "tests/georeferencing/test_ingest_video.py::test_a_video_of_the_example_flight_is_paired_and_matched",
-    "webmap": "tests/report/test_web_map.py::test_the_site_has_its_pdf_and_the_licences",
+    "baselines": "tests/score/test_monodepth.py::test_depths_at_pixels_of_a_photo",
+    "dask": "tests/stages/engine/test_whole_run.py::test_a_dask_cluster_gives_the_same_bytes",
+    "dji": "tests/inputs/readers/logs/test_dji_record.py::test_keys_are_fetched_only_when_asked_and_then_kept",
+    "gis": "tests/products/exports/test_export.py::TestCopc",
+    "http": "tests/inputs/readers/test_web_server.py::test_photos_on_a_web_server_give_the_same_frames",
+    "networks": "tests/match/networks/test_xfeat.py::test_a_network_with_any_weights_gives_features",
+    "pdf": "tests/products/report/test_customer_report.py::test_the_pdf_draws_checkpoints_and_ends_with_the_lens",
+    "s3": "tests/core/test_object_storage.py::test_a_flight_in_a_bucket_gives_the_same_bytes",
+    "video": (
+        "tests/ingest/georeferencing/test_ingest_video.py::test_a_video_of_the_example_flight_is_paired_and_matched"
+    ),
+    "webmap": "tests/products/report/test_web_map.py::test_the_site_has_its_pdf_and_the_licences",
 }
 
 _RUN_WITH_A_NETWORK = "tests/stages/commands/test_matchers_cli.py::test_a_black_photo_has_no_inliers_by_a_network"
@@ -97,5 +99,5 @@ def plan_extras(jobs):
     """What a user relies on who installs without our pins."""
     uses = _call_pytest(jobs, *USES_OF_EXTRAS.values())
     # These need weights, which a machine may lack.
-    networks = _call_pytest(jobs, "tests/matching/networks", _RUN_WITH_A_NETWORK)
+    networks = _call_pytest(jobs, "tests/match/networks", _RUN_WITH_A_NETWORK)
     return [Step("extras", uses, may_skip=False), Step("networks", networks), _QUICK]

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import numpy as np
 
-from pipeline.geometry.arrays import AnyArray, Bytes, Ints
-from pipeline.simulation.dataflash_log import MESSAGES, encode_messages
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bytes, Ints
+from epitransfer.pipeline.example.dataflash_log import MESSAGES, encode_messages
 
 # Messages per second of a log with fast attitude and raw inertial data.
 _RATES_HZ = {"IMU": 800, "RATE": 400, "ATT": 100, "POS": 25, "MNT": 10, "GPS": 5, "GPA": 5, "CAM": 1}

@@ -3,8 +3,8 @@
 import struct
 from pathlib import Path
 
-from pipeline.readers.flight_log import FlightLog
-from pipeline.readers.logs.dataflash import read
+from epitransfer.pipeline.inputs.readers.flight_log import FlightLog
+from epitransfer.pipeline.inputs.readers.logs.dataflash import read
 from tests.support.fuzzing import check
 
 HEAD = b"\xa3\x95"

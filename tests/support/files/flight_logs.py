@@ -10,10 +10,10 @@ from pathlib import Path
 import numpy as np
 import pyarrow as pa
 
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.simulation.flight import PoseNoise, logged_poses, simulate_log, simulate_trajectory
-from pipeline.simulation.site import Site
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.example.flight import PoseNoise, logged_poses, simulate_log, simulate_trajectory
+from epitransfer.pipeline.example.site import Site
 from tests.support.files.simulated_bags import write_foxglove, write_ros2
 from tests.support.files.simulated_tlog import encode_tlog
 from tests.support.files.simulated_ulog import encode_ulog

@@ -14,8 +14,8 @@ import cv2
 import numpy as np
 from scipy.spatial.transform import Rotation
 
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.geometry.arrays import Floats
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geometry.arrays import Floats
 
 HOME = EnuFrame(47.0, 8.0, 400.0)
 WIDTH, HEIGHT, FOCAL_PX, RATE_HZ = 320, 180, 230.0, 5

@@ -11,8 +11,8 @@ import numpy as np
 import pyproj
 from laspy.vlrs.known import WktCoordinateSystemVlr
 
-from pipeline.readers.lidar.decoding import ReturnCounts, read_classified_piece, split_tile
-from pipeline.readers.lidar.tiles import LidarTile
+from epitransfer.pipeline.inputs.readers.lidar.decoding import ReturnCounts, read_classified_piece, split_tile
+from epitransfer.pipeline.inputs.readers.lidar.tiles import LidarTile
 
 
 def write_tile(path: Path, xyz: np.ndarray, crs: str | None = "EPSG:32617+5703", **fields: object) -> Path:

@@ -14,17 +14,17 @@ import numpy as np
 from mcap.writer import Writer
 from PIL import Image
 
-from pipeline.engine import limits
-from pipeline.engine.config import load_workflow
-from pipeline.readers.log_formats import read_log
-from pipeline.readers.photos.camera_intrinsics import read_calibration
-from pipeline.readers.photos.mrk import read_marks
-from pipeline.readers.photos.photo_records import read_photo
-from pipeline.readers.photos.photo_tags import read_xmp
-from pipeline.readers.photos.thermal_images import read_thermal_image
-from pipeline.readers.text.control_points import load_control_points
-from pipeline.readers.text.outlines import read_lines, read_outlines
-from stages.runs.registry import CONFIG_MODELS
+from epitransfer.pipeline.core import limits
+from epitransfer.pipeline.inputs.readers.log_formats import read_log
+from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import read_calibration
+from epitransfer.pipeline.inputs.readers.photos.mrk import read_marks
+from epitransfer.pipeline.inputs.readers.photos.photo_records import read_photo
+from epitransfer.pipeline.inputs.readers.photos.photo_tags import read_xmp
+from epitransfer.pipeline.inputs.readers.photos.thermal_images import read_thermal_image
+from epitransfer.pipeline.inputs.readers.text.control_points import load_control_points
+from epitransfer.pipeline.inputs.readers.text.outlines import read_lines, read_outlines
+from epitransfer.stages.engine.config import load_workflow
+from epitransfer.stages.engine.registry import CONFIG_MODELS
 from tests.support.files import dji_records
 from tests.support.files.thermal_files import flir_jpeg
 

@@ -7,13 +7,13 @@ import numpy as np
 import pyarrow as pa
 from pyproj import CRS
 
-from pipeline.engine.export_settings import Product
-from pipeline.exports.files import new_file
-from pipeline.exports.formats import FORMATS, STYLE_FILE, FormatKind, find_format
-from pipeline.exports.styles import write_surface_style
-from pipeline.points.geoparquet import PointDataset, tile_table, write_dataset
-from pipeline.points.stac import TileFile
-from pipeline.points.tiling import hilbert_order, parse_tile_name, rows_by_tile
+from epitransfer.pipeline.core.export_settings import Product
+from epitransfer.pipeline.core.points.geoparquet import PointDataset, tile_table, write_dataset
+from epitransfer.pipeline.core.points.stac import TileFile
+from epitransfer.pipeline.core.points.tiling import hilbert_order, parse_tile_name, rows_by_tile
+from epitransfer.pipeline.products.exports.files import new_file
+from epitransfer.pipeline.products.exports.formats import FORMATS, STYLE_FILE, FormatKind, find_format
+from epitransfer.pipeline.products.exports.styles import write_surface_style
 
 COMPOUND = CRS("EPSG:32617+5703")
 # The formats whose writers need only the points.

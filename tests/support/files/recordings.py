@@ -1,7 +1,13 @@
 """The simulated recording that the tests of log and bag formats write and read."""
 
-from pipeline.simulation.flight import CONSUMER_DRONE, SimulatedLog, logged_poses, simulate_log, simulate_trajectory
-from pipeline.simulation.site import Site
+from epitransfer.pipeline.example.flight import (
+    CONSUMER_DRONE,
+    SimulatedLog,
+    logged_poses,
+    simulate_log,
+    simulate_trajectory,
+)
+from epitransfer.pipeline.example.site import Site
 
 
 def record_flight(photos: int) -> SimulatedLog:

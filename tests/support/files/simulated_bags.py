@@ -16,10 +16,16 @@ from foxglove_schemas_protobuf.Vector3_pb2 import Vector3
 from google.protobuf.timestamp_pb2 import Timestamp
 from mcap_protobuf.writer import Writer as McapWriter
 
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, enu_from_cam, ned_from_frd, quaternion_from_rotation
-from pipeline.simulation.flight import LEVER_ARM_M, SIGMA_HORIZONTAL_M, SIGMA_VERTICAL_M, SimulatedLog
-from pipeline.simulation.indoor_example import RosMessages, TimedMessage, write_bag
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.rotations import (
+    ENU_FROM_NED,
+    FRD_FROM_RDF,
+    enu_from_cam,
+    ned_from_frd,
+    quaternion_from_rotation,
+)
+from epitransfer.pipeline.example.flight import LEVER_ARM_M, SIGMA_HORIZONTAL_M, SIGMA_VERTICAL_M, SimulatedLog
+from epitransfer.pipeline.example.indoor_example import RosMessages, TimedMessage, write_bag
 
 BODY_FRAME, CAMERA_FRAME, WORLD_FRAME = "base_link", "camera_optical_frame", "enu"
 ANTENNA_FRAME, GIMBAL_FRAME, STATIC_TOPIC = "gps", "gimbal_link", "/tf_static"

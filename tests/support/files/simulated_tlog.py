@@ -8,11 +8,11 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.geometry.arrays import AnyArray, Floats, Ints
-from pipeline.geometry.rotations import ned_from_frd, quaternion_from_rotation
-from pipeline.simulation.autopilot import SimulatedAutopilot, SimulatedReceiver
-from pipeline.simulation.dataflash_log import list_parameters
-from pipeline.simulation.flight import SimulatedLog
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats, Ints
+from epitransfer.pipeline.core.geometry.rotations import ned_from_frd, quaternion_from_rotation
+from epitransfer.pipeline.example.autopilot import SimulatedAutopilot, SimulatedReceiver
+from epitransfer.pipeline.example.dataflash_log import list_parameters
+from epitransfer.pipeline.example.flight import SimulatedLog
 
 _SYSTEM, _AUTOPILOT = 1, 1
 _QUADROTOR, _ARDUPILOT, _ARMED, _ACTIVE = 2, 3, 0x80, 4

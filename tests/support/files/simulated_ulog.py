@@ -8,12 +8,12 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.geometry.arrays import AnyArray, Floats
-from pipeline.geometry.rotations import ned_from_frd, quaternion_from_rotation
-from pipeline.readers.flight_log import HeightSource
-from pipeline.simulation.autopilot import SimulatedAutopilot
-from pipeline.simulation.dataflash_log import resample_attitudes
-from pipeline.simulation.flight import SIGMA_HORIZONTAL_M, SIGMA_VERTICAL_M, SimulatedLog
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats
+from epitransfer.pipeline.core.geometry.rotations import ned_from_frd, quaternion_from_rotation
+from epitransfer.pipeline.example.autopilot import SimulatedAutopilot
+from epitransfer.pipeline.example.dataflash_log import resample_attitudes
+from epitransfer.pipeline.example.flight import SIGMA_HORIZONTAL_M, SIGMA_VERTICAL_M, SimulatedLog
+from epitransfer.pipeline.inputs.readers.flight_log import HeightSource
 from tests.support.files.simulated_tlog import PROMPT, latest_samples
 
 _MAGIC = b"ULog\x01\x12\x35\x01"

@@ -15,8 +15,8 @@ from PIL import Image
 from PIL.ExifTags import GPS, IFD, Base
 from PIL.TiffImagePlugin import IFDRational
 
-from pipeline.geometry.arrays import Floats
-from pipeline.readers.photos.photo_records import read_photo
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.inputs.readers.photos.photo_records import read_photo
 
 _APP1, _START_OF_SCAN, _FILL = b"\xff\xe1", b"\xff\xda", b"\xff\xff"
 _EXIF_HEADER, _XMP_HEADER = b"Exif\0\0", b"http://ns.adobe.com/xap/1.0/\0"

@@ -9,7 +9,7 @@ import cv2
 import numpy as np
 from PIL import Image
 
-from pipeline.geometry.arrays import AnyArray
+from epitransfer.pipeline.core.geometry.arrays import AnyArray
 
 # Those of a Zenmuse XT.
 R1, R2, B, F, OFFSET = 17096.453, 0.046582, 1428.0, 1.0, -267

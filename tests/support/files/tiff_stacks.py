@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.geometry.arrays import AnyArray
+from epitransfer.pipeline.core.geometry.arrays import AnyArray
 
 MAKE, PHOTOMETRIC, EXTRA_SAMPLES, XMP, NODATA = 271, 262, 338, 700, 42113
 EXPOSURE_TIME, F_NUMBER, ISO, ISO_SPEED, BLACK_LEVEL = 0x829A, 0x829D, 0x8827, 0x8833, 0xC61A

@@ -7,9 +7,9 @@ from typing import Any
 import numpy as np
 from pymavlink.dialects.v20 import ardupilotmega as mavlink
 
-from pipeline.readers.flight_log import FlightLog
-from pipeline.readers.logs.mavlink import Sender
-from pipeline.readers.logs.tlog import read
+from epitransfer.pipeline.inputs.readers.flight_log import FlightLog
+from epitransfer.pipeline.inputs.readers.logs.mavlink import Sender
+from epitransfer.pipeline.inputs.readers.logs.tlog import read
 from tests.support.fuzzing import check
 
 # The ground station's clock when the vehicle of the hand-made logs boots, us.

@@ -3,8 +3,8 @@
 import struct
 from pathlib import Path
 
-from pipeline.readers.flight_log import FlightLog
-from pipeline.readers.logs.ulog import read
+from epitransfer.pipeline.inputs.readers.flight_log import FlightLog
+from epitransfer.pipeline.inputs.readers.logs.ulog import read
 from tests.support.fuzzing import check
 
 MAGIC = b"ULog\x01\x12\x35\x01" + bytes(8)

@@ -5,11 +5,11 @@ import struct
 
 import numpy as np
 
-from pipeline.engine.verdict import Doubt, Judgement, VerdictReason
-from pipeline.geodesy.crs import output_transform
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.rasters.geotiff import Band, RasterTile, write_cog
-from pipeline.rasters.grid import Grid
+from epitransfer.pipeline.core.geodesy.crs import output_transform
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.products.rasters.geotiff import Band, RasterTile, write_cog
+from epitransfer.pipeline.products.rasters.grid import Grid
+from epitransfer.pipeline.quality.verdict import Doubt, Judgement, VerdictReason
 
 VERDICT = Judgement((VerdictReason(Doubt.CONTROL_POINTS, "Süd <b> & ]]>"),))
 RGB = ("red", "green", "blue")

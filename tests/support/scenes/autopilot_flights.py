@@ -15,20 +15,20 @@ import pandas as pd
 from scipy.interpolate import CubicSpline
 from scipy.ndimage import gaussian_filter1d
 
-from pipeline.geodesy.crs import CrsTransform
-from pipeline.geometry._datum import SCALE
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, ned_from_frd
-from pipeline.points.geoparquet import PointDataset
-from pipeline.readers.flight_log import HeightSource
-from pipeline.simulation.autopilot import SimulatedAutopilot, SimulatedReceiver
-from pipeline.simulation.dataflash_log import encode_dataflash, resample_attitudes
-from pipeline.simulation.example import CLOCK_ERROR_S, camera_yaml
-from pipeline.simulation.flight import FIRST_EXPOSURE, SimulatedLog, frame_id
-from pipeline.simulation.photos import save_untagged_photo
-from pipeline.simulation.renderer import CAMERA, Renderer, Shader, add_sensor_noise, camera_rays
-from pipeline.simulation.site import ORIGIN, UNDULATION_M, Site, enu_from_flight_axes
+from epitransfer.pipeline.core.geodesy.crs import CrsTransform
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.datum import SCALE
+from epitransfer.pipeline.core.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, ned_from_frd
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.example.autopilot import SimulatedAutopilot, SimulatedReceiver
+from epitransfer.pipeline.example.dataflash_log import encode_dataflash, resample_attitudes
+from epitransfer.pipeline.example.example import CLOCK_ERROR_S, camera_yaml
+from epitransfer.pipeline.example.flight import FIRST_EXPOSURE, SimulatedLog, frame_id
+from epitransfer.pipeline.example.photos import save_untagged_photo
+from epitransfer.pipeline.example.renderer import CAMERA, Renderer, Shader, add_sensor_noise, camera_rays
+from epitransfer.pipeline.example.site import ORIGIN, UNDULATION_M, Site, enu_from_flight_axes
+from epitransfer.pipeline.inputs.readers.flight_log import HeightSource
 from tests.support.files.simulated_tlog import encode_tlog
 from tests.support.files.simulated_ulog import encode_ulog
 

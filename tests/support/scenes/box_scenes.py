@@ -9,16 +9,16 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from pipeline.engine.work import Work
-from pipeline.flight import Flight
-from pipeline.geodesy.crs import FrameTransform
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
-from pipeline.meshes.model import MeshInputs
-from pipeline.points.geoparquet import PointDataset
-from pipeline.rasters.surface import Surface
-from pipeline.stereo.depth_files import write_depth_map
+from epitransfer.pipeline.core.files.depth_files import write_depth_map
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geodesy.crs import FrameTransform
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.meshes.model import MeshInputs
+from epitransfer.pipeline.products.rasters.surface import Surface
 from tests.support.files.point_files import synthetic_columns, write_points
 from tests.support.scenes.town_photos import LOCAL, store_photo
 

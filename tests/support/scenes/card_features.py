@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from pipeline.matching.features import Features
+from epitransfer.pipeline.match.features import Features
 from tests.support.scenes.feature_scenes import features
 from tests.support.scenes.untidy_cards import HEIGHT_M, LENS
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats
-from pipeline.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from tests.support.files.point_files import synthetic_columns, write_points
 
 COUNT, NOISE_M = 12_000, 0.03

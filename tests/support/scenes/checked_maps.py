@@ -2,8 +2,8 @@
 
 import numpy as np
 
-from pipeline.engine._span import format_places
-from pipeline.engine.facts import RunFacts
+from epitransfer.pipeline.core.facts import RunFacts
+from epitransfer.pipeline.quality.span import format_places
 
 SITE_M = np.array([300.0, 200.0])
 

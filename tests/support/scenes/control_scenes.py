@@ -9,11 +9,11 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.evaluation.checkpoints import ReferenceShift, fit_reference_shift
-from pipeline.flight import Flight
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.poses import CameraPose, PoseCovariances, PoseSigmas
-from pipeline.georeferencing.control_points import GroundControlPoint
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.poses import CameraPose, PoseCovariances, PoseSigmas
+from epitransfer.pipeline.inputs.control_points import GroundControlPoint
+from epitransfer.pipeline.refine.control.checkpoints import ReferenceShift, fit_reference_shift
 from tests.support.scenes.refinement_scenes import CAMERA, NONE, Errors, logged, seen_in, straight
 
 SURVEY_M, CLICK_PX, FRAMES = 0.05, 0.5, 8

@@ -10,11 +10,11 @@ import shapely
 from PIL import Image, ImageOps
 from PIL.ExifTags import Base
 
-from pipeline.geodesy.crs import CrsTransform, parse_crs
-from pipeline.geometry.arrays import AnyArray, Bools, Floats
-from pipeline.simulation.flight import frame_id
-from pipeline.simulation.site import ORIGIN, UNDULATION_M, Site
-from pipeline.simulation.survey import gcp_list, project_control_points
+from epitransfer.pipeline.core.geodesy.crs import CrsTransform, parse_crs
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats
+from epitransfer.pipeline.example.flight import frame_id
+from epitransfer.pipeline.example.site import ORIGIN, UNDULATION_M, Site
+from epitransfer.pipeline.example.survey import gcp_list, project_control_points
 from tests.support.files.drawing_files import write_dxf_lines, write_geojson, write_kml
 from tests.support.flights import SMALL, epitransfer
 from tests.support.scenes.survey_photos import SEED, survey_poses

@@ -9,8 +9,8 @@ import pyproj
 import rasterio
 from scipy import ndimage
 
-from pipeline.geodesy.crs import CrsTransform
-from pipeline.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geodesy.crs import CrsTransform
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
 from tests.support.files.lidar_files import write_tile
 from tests.support.scenes.drawn_sites import CELL_M, HALF_M, look_up
 from tests.support.scenes.score_scenes import ORIGIN, UNDULATION_M

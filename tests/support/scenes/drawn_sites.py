@@ -9,12 +9,12 @@ import pyarrow.parquet as pq
 from scipy import ndimage
 from scipy.spatial.transform import Rotation
 
-from pipeline.engine.flight_label import FlightLabel
-from pipeline.flight import TURN
-from pipeline.geodesy.crs import CrsTransform
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.points.geoparquet import write_dataset
-from schemas import DEPTHS, FRAMES, PAIRS, POSES
+from epitransfer.pipeline.core.flight import TURN
+from epitransfer.pipeline.core.flight_label import FlightLabel
+from epitransfer.pipeline.core.geodesy.crs import CrsTransform
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.points.geoparquet import write_dataset
+from epitransfer.schemas import DEPTHS, FRAMES, PAIRS, POSES
 from tests.support.files.point_files import COMPOUND, synthetic_columns, tables_of
 from tests.support.scenes.score_scenes import CAMERA, ORIGIN, UNDULATION_M
 

@@ -7,12 +7,12 @@ import numpy as np
 from PIL import Image
 from scipy.spatial.transform import Rotation
 
-from pipeline.geodesy.vertical_datums import Geoid
-from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF
-from pipeline.simulation.example import camera_yaml
-from pipeline.simulation.flight import FIRST_EXPOSURE
-from pipeline.simulation.site import ORIGIN, UNDULATION_M, grid_from_enu
-from pipeline.simulation.survey import CLASS_NOISE, simulate_lidar_survey
+from epitransfer.pipeline.core.geodesy.vertical_datums import Geoid
+from epitransfer.pipeline.core.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF
+from epitransfer.pipeline.example.example import camera_yaml
+from epitransfer.pipeline.example.flight import FIRST_EXPOSURE
+from epitransfer.pipeline.example.site import ORIGIN, UNDULATION_M, grid_from_enu
+from epitransfer.pipeline.example.survey import CLASS_NOISE, simulate_lidar_survey
 from tests.support.files.lidar_files import write_tile
 from tests.support.files.photo_files import exif_block, xmp_packet
 from tests.support.scenes.autopilot_flights import LENS, CopterFlight

@@ -6,13 +6,13 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from pipeline.geometry.arrays import Bytes, Floats, Ints
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.epipolar import EpipolarTolerance
-from pipeline.geometry.poses import MeasuredPose, PoseSigmas, RelativePose, relative_pose
-from pipeline.geometry.rotations import enu_from_cam, rotation_from_vector
-from pipeline.matching.features import Features
-from pipeline.matching.matcher import PairImage
+from epitransfer.pipeline.core.geometry.arrays import Bytes, Floats, Ints
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.epipolar import EpipolarTolerance
+from epitransfer.pipeline.core.geometry.poses import MeasuredPose, PoseSigmas, RelativePose, relative_pose
+from epitransfer.pipeline.core.geometry.rotations import enu_from_cam, rotation_from_vector
+from epitransfer.pipeline.match.features import Features
+from epitransfer.pipeline.match.matcher import PairImage
 
 DEG = np.pi / 180.0
 PLAIN = Camera("pinhole", 4000, 3000, 2800.0, 2810.0, 2010.0, 1490.0)

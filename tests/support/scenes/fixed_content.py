@@ -5,7 +5,7 @@ from __future__ import annotations
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import Bytes, Floats
+from epitransfer.pipeline.core.geometry.arrays import Bytes, Floats
 
 
 def ground(shape: tuple[int, int], seed: int, contrast: float = 30.0) -> Floats:

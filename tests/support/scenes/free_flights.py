@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import numpy as np
 
-from pipeline.flight import FirstPose
-from pipeline.geometry.cameras import LensSigmas
-from pipeline.refinement.flight.options import DEFAULT_OPTIONS
+from epitransfer.pipeline.core.flight import FirstPose
+from epitransfer.pipeline.core.geometry.cameras import LensSigmas
+from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS
 from tests.support.scenes import refinement_scenes as scenes
 
 MISMATCHED = "f05"

@@ -7,12 +7,10 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from pipeline.depth.estimation import DepthLimits, estimate_depths
-from pipeline.fusion.depth_observations import DepthObservations, world_points
-from pipeline.geometry.arrays import Floats, Ints
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.matches import MatchRays, SeenLens
-from pipeline.geometry.poses import (
+from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.matches import MatchRays, SeenLens
+from epitransfer.pipeline.core.geometry.poses import (
     LENS,
     CameraPose,
     PairPoses,
@@ -20,8 +18,10 @@ from pipeline.geometry.poses import (
     relative_jacobian,
     relative_pose_with_covariance,
 )
-from pipeline.geometry.rotations import enu_from_cam
-from pipeline.geometry.transfer import VirtualView
+from epitransfer.pipeline.core.geometry.rotations import enu_from_cam
+from epitransfer.pipeline.core.geometry.transfer import VirtualView
+from epitransfer.pipeline.depth.estimation import DepthLimits, estimate_depths
+from epitransfer.pipeline.fuse.depth_observations import DepthObservations, world_points
 
 CAMERA = Camera("pinhole", 1600, 1200, 1120.0, 1118.0, 803.0, 595.0)
 EXACT = SeenLens(CAMERA, np.zeros((10, 6)), np.zeros(3))

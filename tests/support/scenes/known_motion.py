@@ -7,7 +7,7 @@ from functools import cache
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import Bytes, Floats
+from epitransfer.pipeline.core.geometry.arrays import Bytes, Floats
 
 
 def noise_image(height: int, width: int, seed: int = 0) -> Bytes:

@@ -14,15 +14,15 @@ from typing import ClassVar
 
 import numpy as np
 
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.geometry.arrays import Floats, Ints
-from pipeline.geometry.cameras import Camera
-from pipeline.simulation.example import SyntheticFlight
-from pipeline.simulation.flight import ALL_ERRORS, simulate_trajectory
-from pipeline.simulation.renderer import CAMERA
-from pipeline.simulation.site import FOOTING_M, Area, Hill, Site, Terrain, enu_from_flight_axes
-from pipeline.simulation.solids import SIDE, Building, FacePoints, Pole, Solid, dot, squared_distance_to_line
-from pipeline.simulation.surfaces import Cells, Panels, Surface
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.example.example import SyntheticFlight
+from epitransfer.pipeline.example.flight import ALL_ERRORS, simulate_trajectory
+from epitransfer.pipeline.example.renderer import CAMERA
+from epitransfer.pipeline.example.site import FOOTING_M, Area, Hill, Site, Terrain, enu_from_flight_axes
+from epitransfer.pipeline.example.solids import SIDE, Building, FacePoints, Pole, Solid, dot, squared_distance_to_line
+from epitransfer.pipeline.example.surfaces import Cells, Panels, Surface
 
 # About 600 m north of the first site, in the same UTM zone and at the same height.
 LAWN_ORIGIN = EnuFrame(37.5055, -78.3, 120.0)

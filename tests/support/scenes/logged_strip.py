@@ -8,22 +8,22 @@ from datetime import UTC, datetime, timedelta
 
 import numpy as np
 
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.rotations import (
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.rotations import (
     ned_from_frd,
     quaternion_from_rotation,
 )
-from pipeline.georeferencing.log_streams import Mount, select_streams
-from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, LogStamp, georeference
-from pipeline.readers.flight_log import (
+from epitransfer.pipeline.ingest.georeferencing.log_streams import Mount, select_streams
+from epitransfer.pipeline.ingest.georeferencing.photo_poses import GeoreferencedPhotos, LogStamp, georeference
+from epitransfer.pipeline.inputs.readers.flight_log import (
     AttitudeStream,
     ExposureStream,
     FlightLog,
     PositionStream,
     TimeBase,
 )
-from pipeline.readers.photos.photo_records import PhotoRecord
+from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
 
 NS = 1_000_000_000
 HOME = EnuFrame(47.0, 8.0, 400.0)

@@ -10,15 +10,15 @@ import numpy as np
 import yaml
 from PIL import Image
 
-from pipeline.flight import FirstPose
-from pipeline.geometry.arrays import Floats
-from pipeline.georeferencing.control_points import GroundControlPoint
-from pipeline.orientation.placement import Similarity
-from pipeline.simulation.example import logged_pose
-from pipeline.simulation.flight import frame_id
-from pipeline.simulation.photos import exif_tags, save_untagged_photo
-from pipeline.simulation.renderer import file_calibration
-from pipeline.simulation.site import Site, enu_from_flight_axes
+from epitransfer.pipeline.core.flight import FirstPose
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.example.example import logged_pose
+from epitransfer.pipeline.example.flight import frame_id
+from epitransfer.pipeline.example.photos import exif_tags, save_untagged_photo
+from epitransfer.pipeline.example.renderer import file_calibration
+from epitransfer.pipeline.example.site import Site, enu_from_flight_axes
+from epitransfer.pipeline.ingest.orientation.placement import Similarity
+from epitransfer.pipeline.inputs.control_points import GroundControlPoint
 from tests.support.flights import SMALL
 from tests.support.scenes.survey_photos import FRAMES, SEED, survey_poses
 

@@ -6,15 +6,15 @@ import cv2
 import numpy as np
 import pyarrow.parquet as pq
 
-from pipeline.engine.facts import RunFacts
-from pipeline.engine.flight_label import FlightLabel
-from pipeline.fusion._error_parts import predict_depth_error, sample_points, summarize_errors
-from pipeline.geodesy.crs import CrsTransform
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.points.geoparquet import PointDataset, write_dataset
-from schemas import DEPTHS, PAIRS, POSES
-from stages.runs.registry import STAGES
-from stages.runs.settings import ScoreConfig
+from epitransfer.pipeline.core.facts import RunFacts
+from epitransfer.pipeline.core.flight_label import FlightLabel
+from epitransfer.pipeline.core.geodesy.crs import CrsTransform
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.points.geoparquet import PointDataset, write_dataset
+from epitransfer.pipeline.fuse.error_parts import predict_depth_error, sample_points, summarize_errors
+from epitransfer.schemas import DEPTHS, PAIRS, POSES
+from epitransfer.stages.engine.registry import STAGES
+from epitransfer.stages.engine.settings import ScoreConfig
 from tests.support.files.lidar_files import write_tile
 from tests.support.files.point_files import COMPOUND, synthetic_columns, tables_of
 from tests.support.scenes.score_scenes import CAMERA, HEIGHT_M, ORIGIN, UNDULATION_M, make_context

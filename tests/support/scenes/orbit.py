@@ -12,11 +12,11 @@ import trimesh
 from scipy.spatial import KDTree
 from scipy.spatial.transform import Rotation
 
-from pipeline.geometry.arrays import Bools, Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.simulation.renderer import Renderer, Shader, add_sensor_noise, camera_rays
-from pipeline.simulation.site import SKY, Site
-from pipeline.simulation.solids import Building
+from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.example.renderer import Renderer, Shader, add_sensor_noise, camera_rays
+from epitransfer.pipeline.example.site import SKY, Site
+from epitransfer.pipeline.example.solids import Building
 from tests.support.scenes.box_scenes import orbit
 
 SKIES = "clear", "cloudy", "dark"

@@ -12,12 +12,12 @@ import numpy as np
 import rasterio
 from scipy.spatial.transform import Rotation
 
-from pipeline.flight import ImageFile
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.rasters.placed_photos import PlacedPhoto
-from pipeline.rasters.unseen import DepthMap
-from pipeline.stereo.depth_files import write_depth_map
+from epitransfer.pipeline.core.files.depth_files import write_depth_map
+from epitransfer.pipeline.core.flight import ImageFile
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.products.rasters.placed_photos import PlacedPhoto
+from epitransfer.pipeline.products.rasters.unseen import DepthMap
 from tests.support.scenes.terrain_scenes import CORNER
 
 WIDTH, HEIGHT, FOCAL_PX, FLYING_M = 720, 540, 560.0, 45.0

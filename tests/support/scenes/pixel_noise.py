@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.arrays import Floats
 
 
 def slanted(n: int, scale: float = 1.0, seed: int = 0) -> Floats:

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import Bytes, Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import MeasuredPose
-from pipeline.simulation.renderer import Renderer, Shader, add_sensor_noise, camera_rays
-from pipeline.simulation.site import ORIGIN, Site, Terrain
-from pipeline.simulation.surfaces import Surface, octaves
+from epitransfer.pipeline.core.geometry.arrays import Bytes, Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import MeasuredPose
+from epitransfer.pipeline.example.renderer import Renderer, Shader, add_sensor_noise, camera_rays
+from epitransfer.pipeline.example.site import ORIGIN, Site, Terrain
+from epitransfer.pipeline.example.surfaces import Surface, octaves
 from tests.support.scenes.feature_scenes import pose
 
 PLANE_CAMERA = Camera("pinhole", 800, 600, 700.0, 702.0, 401.0, 298.0)

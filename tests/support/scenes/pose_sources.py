@@ -8,18 +8,18 @@ import numpy as np
 from scipy.interpolate import CubicSpline
 from scipy.spatial.transform import Rotation
 
-from pipeline.georeferencing._located_photos import admit_without_attitude
-from pipeline.georeferencing.exposure_marks import MarkFile, assign_marks
-from pipeline.georeferencing.ingest_findings import list_problems
-from pipeline.georeferencing.log_streams import Mount, select_streams
-from pipeline.georeferencing.photo_poses import georeference
-from pipeline.readers.log_formats import read_log
-from pipeline.readers.photos.mrk import read_marks
-from pipeline.readers.photos.photo_records import read_photo
-from pipeline.simulation.autopilot import SimulatedAutopilot, SimulatedReceiver
-from pipeline.simulation.dataflash_log import encode_dataflash
-from pipeline.simulation.flight import FIRST_EXPOSURE
-from pipeline.simulation.site import ORIGIN
+from epitransfer.pipeline.example.autopilot import SimulatedAutopilot, SimulatedReceiver
+from epitransfer.pipeline.example.dataflash_log import encode_dataflash
+from epitransfer.pipeline.example.flight import FIRST_EXPOSURE
+from epitransfer.pipeline.example.site import ORIGIN
+from epitransfer.pipeline.ingest.georeferencing.exposure_marks import MarkFile, assign_marks
+from epitransfer.pipeline.ingest.georeferencing.ingest_findings import list_problems
+from epitransfer.pipeline.ingest.georeferencing.located_photos import admit_without_attitude
+from epitransfer.pipeline.ingest.georeferencing.log_streams import Mount, select_streams
+from epitransfer.pipeline.ingest.georeferencing.photo_poses import georeference
+from epitransfer.pipeline.inputs.readers.log_formats import read_log
+from epitransfer.pipeline.inputs.readers.photos.mrk import read_marks
+from epitransfer.pipeline.inputs.readers.photos.photo_records import read_photo
 from tests.support.files import simulated_tlog
 from tests.support.files.photo_files import exif_block, vendor_packet, write_photo
 from tests.support.files.simulated_ulog import encode_ulog

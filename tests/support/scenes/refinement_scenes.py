@@ -7,17 +7,22 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from pipeline.flight import Flight, FramePair
-from pipeline.geometry.arrays import Bools, Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.pair_fit import fit_pair
-from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas, relative_pose
-from pipeline.geometry.rotations import enu_from_cam, gimbal_error_axes, rotation_from_vector, vector_from_rotation
-from pipeline.refinement.feature_tracks import PairInliers, TrackShard, tracks_by_ref
-from pipeline.refinement.flight.options import DEFAULT_OPTIONS
-from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
-from pipeline.refinement.pair.relative_pose import LEAST_MATCHES
-from schemas import MATCHES
+from epitransfer.pipeline.core.flight import Flight, FramePair
+from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.pair_fit import fit_pair
+from epitransfer.pipeline.core.geometry.poses import CameraPose, MeasuredPose, PoseSigmas, relative_pose
+from epitransfer.pipeline.core.geometry.rotations import (
+    enu_from_cam,
+    gimbal_error_axes,
+    rotation_from_vector,
+    vector_from_rotation,
+)
+from epitransfer.pipeline.refine.feature_tracks import PairInliers, TrackShard, tracks_by_ref
+from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS
+from epitransfer.pipeline.refine.flight.refined_flight import RefinedFlight, covisible_pairs
+from epitransfer.pipeline.refine.pair.relative_pose import LEAST_MATCHES
+from epitransfer.schemas import MATCHES
 from tests.support.scenes.pixel_noise import drawn, slanted
 from tests.support.shortcuts import refine_flight
 

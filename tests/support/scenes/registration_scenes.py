@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.arrays import Floats
 
 Ground = Callable[[Floats], Floats]
 DISTANCE_M, NOISE_M = 40.0, 0.03

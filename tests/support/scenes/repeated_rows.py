@@ -12,11 +12,11 @@ import numpy as np
 from PIL import Image
 from PIL.ExifTags import GPS, IFD
 
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
-from pipeline.geometry.rotations import enu_from_cam
-from pipeline.simulation.photos import LoggedPose, exif_tags, save_untagged_photo
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.geometry.rotations import enu_from_cam
+from epitransfer.pipeline.example.photos import LoggedPose, exif_tags, save_untagged_photo
 
 LENS = Camera("pinhole", 640, 480, 520.0, 520.0, 319.5, 239.5, (0.0,) * 5)
 FLYING_M = 30.0

@@ -12,10 +12,10 @@ import cv2
 import numpy as np
 from PIL import Image, TiffImagePlugin
 
-from pipeline.flight import ImageFile
-from pipeline.geometry.arrays import AnyArray, Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
+from epitransfer.pipeline.core.flight import ImageFile
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
 from tests.support.files.photo_files import PLACE, exif_block, vendor_packet
 
 HEIGHT_M, SIZE, FOCAL_PX = 40.0, (400, 300), 320.0

@@ -13,14 +13,14 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from pipeline.engine.executors import Executor, SerialExecutor
-from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.stage import Context
-from pipeline.flight import TURN
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.rotations import enu_from_cam, quaternion_from_rotation
-from schemas import DEPTHS, FRAMES, POSES, REFINED_CAMERAS
-from stages.runs.registry import STAGES
+from epitransfer.pipeline.core.flight import TURN
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.rotations import enu_from_cam, quaternion_from_rotation
+from epitransfer.pipeline.core.workers.executors import Executor, SerialExecutor
+from epitransfer.schemas import DEPTHS, FRAMES, POSES, REFINED_CAMERAS
+from epitransfer.stages.engine.registry import STAGES
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.stage import Context
 from tests.support.flights import camera_row
 
 ORIGIN = {"latitude_deg": 37.5, "longitude_deg": -78.3, "height_m": 120.0}

@@ -10,7 +10,7 @@ import numpy as np
 from PIL import Image
 from scipy.spatial.transform import Rotation
 
-from pipeline.geometry.poses import CameraPose
+from epitransfer.pipeline.core.geometry.poses import CameraPose
 
 WIDTH_PX, HEIGHT_PX, FOCAL_PX = 640, 480, 520.0
 BAY_M, _HALF_WIDTH_M, _LENGTH_M, _TEXEL_M = 3.0, 6.0, 90.0, 0.02

@@ -16,12 +16,12 @@ import pyarrow as pa
 import shapely
 from scipy.spatial.transform import Rotation
 
-from pipeline.geometry.arrays import Floats, Ints
-from pipeline.geometry.cameras import Camera
-from pipeline.simulation.renderer import Renderer, Shader, add_sensor_noise, camera_rays
-from pipeline.simulation.site import FINE_M, ORIGIN, Area, Hill, Site, Terrain, enu_from_flight_axes
-from pipeline.simulation.solids import SIDE, TOP, Building, FacePoints, dot
-from pipeline.simulation.surfaces import Cells, Surface, octaves
+from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.example.renderer import Renderer, Shader, add_sensor_noise, camera_rays
+from epitransfer.pipeline.example.site import FINE_M, ORIGIN, Area, Hill, Site, Terrain, enu_from_flight_axes
+from epitransfer.pipeline.example.solids import SIDE, TOP, Building, FacePoints, dot
+from epitransfer.pipeline.example.surfaces import Cells, Surface, octaves
 from tests.support.scenes.park import EXACT
 
 CAMERA = Camera("pinhole", 1000, 750, 760.0, 760.0, 499.5, 374.5)

@@ -7,11 +7,11 @@ from collections.abc import Mapping
 import numpy as np
 from scipy.spatial.transform import Rotation
 
-from pipeline.flight import FirstPose, Flight
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera, LensSigmas
-from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
-from pipeline.orientation.model import Orientation
+from epitransfer.pipeline.core.flight import FirstPose, Flight
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera, LensSigmas
+from epitransfer.pipeline.core.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
+from epitransfer.pipeline.ingest.orientation.model import Orientation
 
 HEIGHT_M, PER_STRIP = 50.0, 6
 LENS = Camera("pinhole", 1600, 1200, 1400.0, 1400.0, 810.0, 590.0)

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import numpy as np
 
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.rotations import enu_from_cam, gimbal_angles, rotation_from_vector
-from pipeline.simulation.example import logged_pose
-from pipeline.simulation.flight import FORWARD, Trajectory, frame_id
-from pipeline.simulation.photos import save_photo
-from pipeline.simulation.renderer import Renderer, Shader, add_sensor_noise, camera_rays, file_calibration
-from pipeline.simulation.site import FLIGHT_HEADING_RAD, Site, enu_from_flight_axes
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.rotations import enu_from_cam, gimbal_angles, rotation_from_vector
+from epitransfer.pipeline.example.example import logged_pose
+from epitransfer.pipeline.example.flight import FORWARD, Trajectory, frame_id
+from epitransfer.pipeline.example.photos import save_photo
+from epitransfer.pipeline.example.renderer import Renderer, Shader, add_sensor_noise, camera_rays, file_calibration
+from epitransfer.pipeline.example.site import FLIGHT_HEADING_RAD, Site, enu_from_flight_axes
 from tests.support.flights import SMALL
 
 FRAMES, SEED = 8, 7

@@ -12,17 +12,17 @@ import cv2
 import numpy as np
 from pyproj import CRS, Transformer
 
-from pipeline.flight import ImageFile
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.geometry.arrays import Bytes, Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
-from pipeline.geometry.rotations import enu_from_cam, rotation_from_vector
-from pipeline.marking.ground_views import MappedGround, PosedPhoto
-from pipeline.marking.survey_marks import MarkedSurvey, MarkState, PosedMap
-from pipeline.readers.files import ImageNames
-from pipeline.readers.text.control_points import ControlPoint
-from pipeline.readers.text.survey_points import Survey
+from epitransfer.pipeline.core.flight import ImageFile
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geometry.arrays import Bytes, Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.geometry.rotations import enu_from_cam, rotation_from_vector
+from epitransfer.pipeline.inputs.readers.files import ImageNames
+from epitransfer.pipeline.inputs.readers.text.control_points import ControlPoint
+from epitransfer.pipeline.inputs.readers.text.survey_points import Survey
+from epitransfer.pipeline.products.marking.ground_views import MappedGround, PosedPhoto
+from epitransfer.pipeline.products.marking.survey_marks import MarkedSurvey, MarkState, PosedMap
 
 KINDS = ("chequered", "cross", "disc", "ArUco")
 PIXEL_M = 0.04

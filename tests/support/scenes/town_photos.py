@@ -12,15 +12,15 @@ import cv2
 import numpy as np
 import rasterio
 
-from pipeline.engine.work import Work
-from pipeline.flight import Flight, ImageFile
-from pipeline.geodesy.crs import FrameTransform
-from pipeline.geodesy.enu import IdentityTransform
-from pipeline.geometry.arrays import AnyArray, Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
-from pipeline.points.geoparquet import PointDataset
-from pipeline.rasters.ortho.orthophoto import write_orthophoto
+from epitransfer.pipeline.core.flight import Flight, ImageFile
+from epitransfer.pipeline.core.geodesy.crs import FrameTransform
+from epitransfer.pipeline.core.geodesy.enu import IdentityTransform
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.rasters.ortho.orthophoto import write_orthophoto
 from tests.support.files.point_files import synthetic_columns, write_points
 
 # Everything repeats after one block. Photos are taken above its corners.

@@ -8,13 +8,19 @@ from hashlib import sha256
 import numpy as np
 from scipy.interpolate import PchipInterpolator
 
-from pipeline.geometry.cameras import Camera, LensSigmas
-from pipeline.geometry.rotations import enu_from_cam, ned_from_frd, quaternion_from_rotation
-from pipeline.georeferencing.log_streams import Mount
-from pipeline.readers.flight_log import AttitudeStream, ExposureStream, FlightLog, PositionStream, TimeBase
-from pipeline.readers.photos.camera_intrinsics import CameraCalibration
-from pipeline.readers.photos.dji_tags import PhotoAttitude, PhotoPosition
-from pipeline.readers.photos.photo_records import PhotoRecord
+from epitransfer.pipeline.core.geometry.cameras import Camera, LensSigmas
+from epitransfer.pipeline.core.geometry.rotations import enu_from_cam, ned_from_frd, quaternion_from_rotation
+from epitransfer.pipeline.ingest.georeferencing.log_streams import Mount
+from epitransfer.pipeline.inputs.readers.flight_log import (
+    AttitudeStream,
+    ExposureStream,
+    FlightLog,
+    PositionStream,
+    TimeBase,
+)
+from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration
+from epitransfer.pipeline.inputs.readers.photos.dji_tags import PhotoAttitude, PhotoPosition
+from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
 from tests.support.scenes.logged_strip import BEGIN, BEGIN_NS, DOWN, HOME, NS, ns
 
 EVENTS = (

@@ -10,12 +10,12 @@ import shapely
 import shapely.affinity
 from pyproj import CRS
 
-from pipeline.classes.class_map import ClassMap, build_classes
-from pipeline.engine.work import Work
-from pipeline.geometry.arrays import Floats, Ints
-from pipeline.points.geoparquet import PointDataset
-from pipeline.rasters.surface import Surface
-from pipeline.rasters.terrain import build_terrain
+from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.classes.class_map import ClassMap, build_classes
+from epitransfer.pipeline.products.rasters.surface import Surface
+from epitransfer.pipeline.products.rasters.terrain import build_terrain
 from tests.support.files.point_files import COMPOUND, synthetic_columns, write_points
 
 CORNER = np.array([738_600.0, 4_153_700.0])

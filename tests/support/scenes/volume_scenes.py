@@ -6,11 +6,11 @@ from pathlib import Path
 import numpy as np
 from pyproj import CRS, Transformer
 
-from pipeline.geometry.arrays import Floats
-from pipeline.measuring.areas import Area, place_outlines
-from pipeline.measuring.volume import ScaleErrors, Volume, measure_each
-from pipeline.points.geoparquet import PointDataset
-from pipeline.readers.text.outlines import read_outlines
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.inputs.readers.text.outlines import read_outlines
+from epitransfer.pipeline.products.measuring.areas import Area, place_outlines
+from epitransfer.pipeline.products.measuring.volume import ScaleErrors, Volume, measure_each
 from tests.support.files.point_files import synthetic_columns, write_points
 
 COUNT, NOISE_M = 9000, 0.03

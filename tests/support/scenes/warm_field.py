@@ -10,13 +10,13 @@ import cv2
 import numpy as np
 import rasterio
 
-from pipeline.engine.export_settings import TemperatureConfig
-from pipeline.engine.work import Work
-from pipeline.exports.temperature_map import write_temperature
-from pipeline.flight import ImageFile
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose
-from pipeline.rasters.surface import Surface
+from epitransfer.pipeline.core.export_settings import TemperatureConfig
+from epitransfer.pipeline.core.flight import ImageFile
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.products.exports.temperature_map import write_temperature
+from epitransfer.pipeline.products.rasters.surface import Surface
 from tests.support.files.thermal_files import flir_counts, flir_jpeg
 from tests.support.scenes.town_photos import FLYING_M, LOCAL, build_town
 

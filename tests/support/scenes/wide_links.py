@@ -7,11 +7,11 @@ import numpy as np
 import pandas as pd
 from scipy.spatial.transform import Rotation
 
-from pipeline.geometry.rotations import enu_from_cam
-from pipeline.simulation.flight import FIRST_EXPOSURE
-from pipeline.simulation.photos import save_untagged_photo
-from pipeline.simulation.renderer import CAMERA, Renderer, Shader, add_sensor_noise, camera_rays
-from pipeline.simulation.site import Site, enu_from_flight_axes
+from epitransfer.pipeline.core.geometry.rotations import enu_from_cam
+from epitransfer.pipeline.example.flight import FIRST_EXPOSURE
+from epitransfer.pipeline.example.photos import save_untagged_photo
+from epitransfer.pipeline.example.renderer import CAMERA, Renderer, Shader, add_sensor_noise, camera_rays
+from epitransfer.pipeline.example.site import Site, enu_from_flight_axes
 
 LAYOUTS = "oblique", "loop"
 LENS = CAMERA.resize(640, 480)

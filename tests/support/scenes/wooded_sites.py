@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from pipeline.refinement.control.reference_surface import ReferenceSurface, SurveyTraits
+from epitransfer.pipeline.refine.control.reference_surface import ReferenceSurface, SurveyTraits
 
 DISTANCE_M = 50.0
 NOISE_M = 0.04

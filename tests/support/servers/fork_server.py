@@ -107,7 +107,7 @@ def _run_command(descriptors, arguments, variables):
         os.dup2(stream, number)
     os.environ.update(variables)
     sys.argv = ["epitransfer", *arguments]
-    importlib.import_module("stages.commands.app").main()
+    importlib.import_module("epitransfer.stages.commands.app").main()
 
 
 if __name__ == "__main__":

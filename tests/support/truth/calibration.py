@@ -13,13 +13,13 @@ from pathlib import Path
 
 import numpy as np
 
-from pipeline.depth.estimation import DepthLimits, estimate_depths
-from pipeline.engine.tables import read_table
-from pipeline.flight import Flight, FramePair, numpy_column, numpy_columns, selected_pairs
-from pipeline.geometry.arrays import Bools, Floats, Ints
-from pipeline.geometry.matches import MatchRays
-from pipeline.geometry.poses import MeasuredPose, relative_pose
-from pipeline.geometry.transfer import VirtualView
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import Flight, FramePair, numpy_column, numpy_columns, selected_pairs
+from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
+from epitransfer.pipeline.core.geometry.matches import MatchRays
+from epitransfer.pipeline.core.geometry.poses import MeasuredPose, relative_pose
+from epitransfer.pipeline.core.geometry.transfer import VirtualView
+from epitransfer.pipeline.depth.estimation import DepthLimits, estimate_depths
 from tests.support.truth.flight_truth import BETWEEN, LEGS, FlightTruth, configured, facts, reprojection_errors
 from tests.support.truth.planted import redrawn_poses, turned
 

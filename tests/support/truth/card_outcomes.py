@@ -9,24 +9,24 @@ from unittest import mock
 
 import numpy as np
 
-from pipeline.engine.errors import EpiTransferError
-from pipeline.engine.facts import IngestFacts
-from pipeline.engine.work import Work
-from pipeline.flight import Flight
-from pipeline.geodesy.enu import EnuFrame
-from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, TAKEOFF
-from pipeline.geometry.rotations import vector_from_rotation
-from pipeline.georeferencing import _copies
-from pipeline.georeferencing.log_sources import LogSource
-from pipeline.georeferencing.log_streams import Mount, select_streams
-from pipeline.orientation import links
-from pipeline.orientation.options import ALL_RULES
-from pipeline.refinement.flight_tracks import FlightTracks
-from pipeline.refinement.tie_matches import build_tie_tracks, read_ties
-from pipeline.steps import _direct_georeferencing as step
-from pipeline.steps import ingest
-from pipeline.steps._recordings import IngestFolders, IngestInputs, IngestOptions, Recordings
-from pipeline.steps._refine_modes import MODES, RefineInputs, RefineOptions
+from epitransfer.pipeline.core.errors import EpiTransferError
+from epitransfer.pipeline.core.facts import IngestFacts
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.core.geodesy.vertical_datums import ELLIPSOIDAL, TAKEOFF
+from epitransfer.pipeline.core.geometry.rotations import vector_from_rotation
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.ingest import direct_georeferencing as step
+from epitransfer.pipeline.ingest import step as ingest
+from epitransfer.pipeline.ingest.georeferencing import copies
+from epitransfer.pipeline.ingest.georeferencing.log_sources import LogSource
+from epitransfer.pipeline.ingest.georeferencing.log_streams import Mount, select_streams
+from epitransfer.pipeline.ingest.orientation import links
+from epitransfer.pipeline.ingest.orientation.options import ALL_RULES
+from epitransfer.pipeline.ingest.recordings import IngestFolders, IngestInputs, IngestOptions, Recordings
+from epitransfer.pipeline.refine.flight_tracks import FlightTracks
+from epitransfer.pipeline.refine.refine_modes import MODES, RefineInputs, RefineOptions
+from epitransfer.pipeline.refine.tie_matches import build_tie_tracks, read_ties
 from tests.support.scenes.card_features import Ground
 from tests.support.scenes.logged_strip import HOME
 
@@ -116,7 +116,7 @@ def _open_card(card, work):
         mock.patch.object(ingest, "read_recordings", return_value=recordings),
         mock.patch.object(links, "_read_features", lambda _, file, *__: photograph(file.sha256)),
         mock.patch.object(links, "_match_rectified", lambda *arguments: arguments[-2:]),
-        mock.patch.object(_copies, "_show_the_same", lambda a, b: card.truth[a.location] is card.truth[b.location]),
+        mock.patch.object(copies, "_show_the_same", lambda a, b: card.truth[a.location] is card.truth[b.location]),
     ):
         yield IngestInputs(), options, IngestFolders(work.scratch / "images", work.scratch / "sweeps"), work
 

@@ -15,11 +15,11 @@ import pyarrow.dataset as ds
 from PIL import Image
 from PIL.ExifTags import GPS, IFD, Base
 
-from pipeline.flight import numpy_column, numpy_columns
-from pipeline.geometry.arrays import Floats
-from pipeline.simulation.dataflash_log import encode_dataflash
-from pipeline.simulation.example import camera_yaml, write_example
-from pipeline.simulation.flight import (
+from epitransfer.pipeline.core.flight import numpy_column, numpy_columns
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.example.dataflash_log import encode_dataflash
+from epitransfer.pipeline.example.example import camera_yaml, write_example
+from epitransfer.pipeline.example.flight import (
     CONSUMER_DRONE,
     FEWEST_FRAMES,
     LEVER_ARM_M,
@@ -28,8 +28,8 @@ from pipeline.simulation.flight import (
     simulate_log,
     simulate_trajectory,
 )
-from pipeline.simulation.renderer import CAMERA, file_calibration
-from pipeline.simulation.site import Site
+from epitransfer.pipeline.example.renderer import CAMERA, file_calibration
+from epitransfer.pipeline.example.site import Site
 from tests.support.flights import epitransfer
 from tests.support.truth.flight_truth import FlightTruth
 

@@ -4,15 +4,15 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from pipeline.engine.errors import EpiTransferError
-from pipeline.engine.facts import Cause, DepthFacts, ModelPlacement, PlacedBy, RefineFacts, RunFacts
-from pipeline.engine.findings import FINDINGS, Doubt
-from pipeline.flight import FirstPose
-from pipeline.georeferencing.control_points import GroundControlPoint
-from pipeline.orientation.parts import move_pose
-from pipeline.orientation.survey_placement import fit_survey
-from pipeline.refinement.control.agreement import Datums
-from pipeline.refinement.flight._control_path import NO_DATUM, describe_control, weigh_control
+from epitransfer.pipeline.core.errors import EpiTransferError
+from epitransfer.pipeline.core.facts import Cause, DepthFacts, ModelPlacement, PlacedBy, RefineFacts, RunFacts
+from epitransfer.pipeline.core.flight import FirstPose
+from epitransfer.pipeline.ingest.orientation.parts import move_pose
+from epitransfer.pipeline.ingest.orientation.survey_placement import fit_survey
+from epitransfer.pipeline.inputs.control_points import GroundControlPoint
+from epitransfer.pipeline.quality.findings import FINDINGS, Doubt
+from epitransfer.pipeline.refine.control.agreement import Datums
+from epitransfer.pipeline.refine.flight.control_path import NO_DATUM, describe_control, weigh_control
 from tests.support.scenes.refinement_scenes import seen_in
 from tests.support.truth.networks import HEIGHT_M, Network
 

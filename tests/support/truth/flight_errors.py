@@ -7,12 +7,11 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from pipeline.depth.estimation import DepthLimits, estimate_depths
-from pipeline.flight import Flight, FramePair
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera, LensSigmas, adjust_camera
-from pipeline.geometry.matches import MatchRays, SeenLens, lens_effects
-from pipeline.geometry.poses import (
+from epitransfer.pipeline.core.flight import Flight, FramePair
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera, LensSigmas, adjust_camera
+from epitransfer.pipeline.core.geometry.matches import MatchRays, SeenLens, lens_effects
+from epitransfer.pipeline.core.geometry.poses import (
     CameraPose,
     MeasuredPose,
     PairPoses,
@@ -20,13 +19,14 @@ from pipeline.geometry.poses import (
     relative_jacobian,
     relative_pose_with_covariance,
 )
-from pipeline.geometry.rotations import gimbal_error_axes, rotation_from_vector
-from pipeline.geometry.transfer import VirtualView
-from pipeline.refinement.feature_tracks import PairInliers
-from pipeline.refinement.flight.bundle_adjustment import logged_flight
-from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
-from pipeline.refinement.pair.refined_pair import keep_logged_pose
-from pipeline.refinement.pair.relative_pose import refine_pair
+from epitransfer.pipeline.core.geometry.rotations import gimbal_error_axes, rotation_from_vector
+from epitransfer.pipeline.core.geometry.transfer import VirtualView
+from epitransfer.pipeline.depth.estimation import DepthLimits, estimate_depths
+from epitransfer.pipeline.refine.feature_tracks import PairInliers
+from epitransfer.pipeline.refine.flight.bundle_adjustment import logged_flight
+from epitransfer.pipeline.refine.flight.refined_flight import RefinedFlight, covisible_pairs
+from epitransfer.pipeline.refine.pair.refined_pair import keep_logged_pose
+from epitransfer.pipeline.refine.pair.relative_pose import refine_pair
 from tests.support.scenes.pixel_noise import drawn, slanted
 from tests.support.scenes.refinement_scenes import DEG, matched, named, placement, refined_flight
 

@@ -11,10 +11,10 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats, Ints
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.rotations import rotation_from_quaternion
-from pipeline.simulation.flight import FORWARD, SIDEWAYS
+from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.geometry.rotations import rotation_from_quaternion
+from epitransfer.pipeline.example.flight import FORWARD, SIDEWAYS
 
 BETWEEN = "between"
 LEGS = (FORWARD, SIDEWAYS)

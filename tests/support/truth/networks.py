@@ -4,14 +4,14 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from pipeline.flight import Flight
-from pipeline.fusion.covariances import error_factors, group_covariances
-from pipeline.fusion.depth_observations import world_points
-from pipeline.geometry.cameras import LensSigmas, adjust_camera
-from pipeline.geometry.matches import SeenLens
-from pipeline.geometry.poses import DRIFT_HOLDS_S, DRIFT_M, LENS, PairPoses, PoseSigmas
-from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
-from pipeline.refinement.flight.refined_flight import covisible_pairs
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geometry.cameras import LensSigmas, adjust_camera
+from epitransfer.pipeline.core.geometry.matches import SeenLens
+from epitransfer.pipeline.core.geometry.poses import DRIFT_HOLDS_S, DRIFT_M, LENS, PairPoses, PoseSigmas
+from epitransfer.pipeline.fuse.covariances import error_factors, group_covariances
+from epitransfer.pipeline.fuse.depth_observations import world_points
+from epitransfer.pipeline.refine.feature_tracks import TrackShard, tracks_by_ref
+from epitransfer.pipeline.refine.flight.refined_flight import covisible_pairs
 from tests.support.scenes.refinement_scenes import (
     CAMERA,
     DEG,

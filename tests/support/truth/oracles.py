@@ -5,9 +5,9 @@ from __future__ import annotations
 import numpy as np
 from scipy.spatial.transform import Rotation
 
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.poses import RelativePose
-from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, skew
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.poses import RelativePose
+from epitransfer.pipeline.core.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, skew
 
 LATERAL: Floats = np.array([1.0, 0.0, 0.0])
 VERTICAL: Floats = np.array([0.0, 1.0, 0.0])

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 
 import numpy as np
 
-from pipeline.flight import camera_pose_row
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.poses import CameraPose, MeasuredPose
-from pipeline.geometry.rotations import gimbal_angles, rotation_from_vector
+from epitransfer.pipeline.core.flight import camera_pose_row
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.poses import CameraPose, MeasuredPose
+from epitransfer.pipeline.core.geometry.rotations import gimbal_angles, rotation_from_vector
 from tests.support.truth.flight_truth import TruePose
 
 POSITION, GIMBAL = ("east_m", "north_m", "up_m"), ("yaw_deg", "pitch_deg", "roll_deg")

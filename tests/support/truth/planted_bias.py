@@ -7,7 +7,7 @@ from pathlib import Path
 import laspy
 import numpy as np
 
-from pipeline.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.arrays import Floats
 
 
 def shifted_list(text: str, shift_m: Floats) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.arrays import Floats
 
 PARAMETERS = ("east_m", "north_m", "up_m", "turn_deg", "tilt_deg", "scale_percent")
 

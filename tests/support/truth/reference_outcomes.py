@@ -4,13 +4,13 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from pipeline.engine.errors import EpiTransferError
-from pipeline.engine.facts import RunFacts
-from pipeline.engine.verdict import judge_run
-from pipeline.fusion._error_parts import predict_depth_error, sample_points, summarize_errors
-from pipeline.points.geoparquet import PointDataset
-from stages.runs.registry import STAGES
-from stages.runs.settings import ScoreConfig
+from epitransfer.pipeline.core.errors import EpiTransferError
+from epitransfer.pipeline.core.facts import RunFacts
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.fuse.error_parts import predict_depth_error, sample_points, summarize_errors
+from epitransfer.pipeline.quality.verdict import judge_run
+from epitransfer.stages.engine.registry import STAGES
+from epitransfer.stages.engine.settings import ScoreConfig
 from tests.support.scenes.drawn_references import Reference
 from tests.support.scenes.drawn_sites import SITES, TO_MAP, DrawnMap, MapErrors, Site
 from tests.support.scenes.score_scenes import make_context

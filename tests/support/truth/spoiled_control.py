@@ -14,9 +14,9 @@ import numpy as np
 import rasterio
 from scipy.interpolate import griddata
 
-from pipeline.geodesy.crs import CrsTransform, parse_crs
-from pipeline.geometry.cameras import Camera
-from pipeline.simulation.site import COMPOUND_CRS, ORIGIN, UNDULATION_M
+from epitransfer.pipeline.core.geodesy.crs import CrsTransform, parse_crs
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.example.site import COMPOUND_CRS, ORIGIN, UNDULATION_M
 from tests.support.files.lidar_files import write_tile
 from tests.support.flights import epitransfer, write_small_flight
 from tests.support.truth.flight_truth import FlightTruth, facts

@@ -9,14 +9,14 @@ import numpy as np
 import pandas as pd
 from PIL.ExifTags import GPS
 
-from pipeline.engine.tables import read_table
-from pipeline.flight import pose_covariances_from_table
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.simulation.example import SyntheticFlight, poses_csv
-from pipeline.simulation.flight import ALL_ERRORS, NO_ERRORS, Trajectory, simulate_trajectory
-from pipeline.simulation.renderer import CAMERA
-from pipeline.simulation.site import (
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import pose_covariances_from_table
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.example.example import SyntheticFlight, poses_csv
+from epitransfer.pipeline.example.flight import ALL_ERRORS, NO_ERRORS, Trajectory, simulate_trajectory
+from epitransfer.pipeline.example.renderer import CAMERA
+from epitransfer.pipeline.example.site import (
     FLIGHT_HEADING_RAD,
     UNDULATION_M,
     Hill,
@@ -25,7 +25,7 @@ from pipeline.simulation.site import (
     enu_from_flight_axes,
     grid_from_enu,
 )
-from pipeline.simulation.solids import Building
+from epitransfer.pipeline.example.solids import Building
 from tests.support.files.lidar_files import write_tile
 from tests.support.files.tag_damages import EditedPhoto
 from tests.support.flights import epitransfer

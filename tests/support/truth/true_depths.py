@@ -10,9 +10,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
 
-from pipeline.engine.tables import read_table
-from pipeline.flight import Flight, FramePair, numpy_column, numpy_columns
-from pipeline.geometry.arrays import Bools, Floats, Ints
+from epitransfer.pipeline.core.files.tables import read_table
+from epitransfer.pipeline.core.flight import Flight, FramePair, numpy_column, numpy_columns
+from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
 from tests.support.truth.flight_truth import FlightTruth
 
 # Nothing farther is scored, and an unmasked depth is clipped to this.

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 import numpy as np
 import pyarrow.parquet as pq
 
-from pipeline.geodesy.crs import CrsTransform
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import Camera
-from pipeline.points.geoparquet import PointDataset
-from pipeline.simulation.site import ORIGIN, UNDULATION_M
+from epitransfer.pipeline.core.geodesy.crs import CrsTransform
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.example.site import ORIGIN, UNDULATION_M
 from tests.support.truth.flight_truth import FlightTruth
 
 if TYPE_CHECKING:

@@ -1,0 +1,1 @@
+"""What every stage rests on: geometry, geodesy, the flight, points, facts, errors, files and workers."""

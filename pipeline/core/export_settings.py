@@ -1,0 +1,213 @@
+"""What an export is asked to write: on the command line, in Python, or in the section `[export]` of a workflow."""
+
+from __future__ import annotations
+
+import math
+import re
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import NamedTuple
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from epitransfer.pipeline.core.errors import UsageError
+
+SMALLEST_CELL_M = 1e-6
+LARGEST_CELL_M = 1e3
+
+
+class Product(StrEnum):
+    """What can be exported."""
+
+    POINTS = "points"
+    DENSE = "dense"
+    SURFACE = "surface"
+    TERRAIN = "terrain"
+    HEIGHTS = "heights"
+    CLASSES = "classes"
+    ORTHOPHOTO = "orthophoto"
+    BANDS = "bands"
+    INDEX = "index"
+    TEMPERATURE = "temperature"
+    CONTOURS = "contours"
+    BUILDINGS = "buildings"
+    SEAMLINES = "seamlines"
+    MESH = "mesh"
+    VOLUMES = "volumes"
+    CAMERA = "camera"
+    REPORT = "report"
+    WEBMAP = "webmap"
+    DEPTHS = "depths"
+
+    @classmethod
+    def _missing_(cls, value: object) -> Product | None:
+        """Takes any letter case."""
+        return cls.__members__.get(str(value).upper())
+
+
+class Index(StrEnum):
+    """The vegetation indices."""
+
+    NDVI = "ndvi"
+    NDRE = "ndre"
+    GNDVI = "gndvi"
+    VARI = "vari"  # of colour photos
+
+
+@dataclass(frozen=True, slots=True)
+class ProductOptions:
+    """How a product differs from the run's own. With any option, its stage runs in a temporary folder."""
+
+    crs: str | None = None
+    max_quality: int | None = None
+    area: Path | None = None  # a file of outlines; nothing beyond them is needed
+    cell_m: float | None = None
+    lossless: bool = False
+    values: Product = Product.ORTHOPHOTO  # what a mosaic shows: also bands, an index or temperatures
+    index: Index | None = None
+    has_levels: bool = False  # a mesh for levels of detail, so that the size of the site does not limit its own
+
+    @property
+    def of_surface(self) -> ProductOptions:
+        """Those of the surface that the product is made on."""
+        return ProductOptions(self.crs, self.max_quality, self.area) if self.crs or self.max_quality else OWN_PRODUCT
+
+
+OWN_PRODUCT = ProductOptions()
+
+
+class SurfaceCut(NamedTuple):
+    """What decides the heights of a delivered surface."""
+
+    cell_m: float | None
+    max_quality: int | None
+
+
+def find_surface_cut(product: Product | None, cell_m: float | None, max_quality: int | None) -> SurfaceCut | None:
+    """That of the surface in a file; None if it has none. In a web map, the cell is only that of the mosaics."""
+    cuts = {Product.SURFACE: SurfaceCut(cell_m, max_quality), Product.WEBMAP: SurfaceCut(None, max_quality)}
+    return cuts.get(product) if product else None
+
+
+@dataclass(frozen=True, slots=True)
+class ContourInterval:
+    """The difference in height between contours."""
+
+    size: float
+    in_feet: bool = False
+
+    @classmethod
+    def parse(cls, given: float | str) -> ContourInterval:
+        """From metres, or from a text such as "0.5", "0.5m" or "2ft"."""
+        found = re.fullmatch(r"(\d*\.?\d+(?:e-?\d+)?) ?(m|ft)?", str(given).strip().lower()[:40])
+        if not found or not 0.0 < float(found[1]) < math.inf:
+            raise UsageError(
+                "E-EXPORT-11", "invalid --interval", found=str(given), expected="metres above 0, or feet such as 2ft"
+            )
+        return cls(float(found[1]), found[2] == "ft")
+
+
+class GroundBase(StrEnum):
+    """The bases of a volume that come from the ground around its outline."""
+
+    PLANE = "plane"
+    OUTLINE = "outline"
+    LOWEST = "lowest"
+
+
+VolumeBase = GroundBase | float | Path
+"""What a volume is measured from: the ground, a height in the CRS of the map, or a raster of heights."""
+
+
+def parse_base(given: str | float | Path | None) -> VolumeBase:
+    """From a word, a number or the name of a file; the default is the plane."""
+    text = str(GroundBase.PLANE if given is None else given).strip()
+    if text.lower() in list(GroundBase):
+        return GroundBase(text.lower())
+    if re.fullmatch(r"[-+]?\d{0,6}\.?\d+", text):
+        return float(text)
+    if re.search(r"\.[A-Za-z]\w+$", text):
+        return Path(text).expanduser()
+    raise UsageError(
+        "E-VOLUME-03", "invalid --base", found=text,
+        expected=f"{', '.join(GroundBase)}, a height such as 102.5, or a raster of heights such as design.tif",
+    )  # fmt: skip
+
+
+class TemperatureConfig(BaseModel):
+    """How thermal photos become temperatures, in the export and in the report. By default, as each photo says."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True, allow_inf_nan=False)
+
+    emissivity: float | None = Field(default=None, ge=0.1, le=1.0, description="Emissivity of the ground (1)")
+    reflected_c: float | None = Field(
+        default=None, ge=-100.0, le=500.0, description="Apparent temperature of the sky that the ground reflects (°C)"
+    )
+    air_c: float | None = Field(default=None, ge=-60.0, le=80.0, description="Temperature of the air (°C)")
+    distance_m: float | None = Field(
+        default=None, ge=0.0, le=2000.0, description="Distance from the camera to the ground, for what air absorbs (m)"
+    )
+    humidity_percent: float | None = Field(
+        default=None, ge=0.0, le=100.0, description="Relative humidity; only for FLIR's JPEGs (%)"
+    )
+    tiff_scale: float | None = Field(
+        default=None, gt=0.0, description="Degrees per unit of a TIFF's values; default: from its tags or values (K)"
+    )
+    tiff_offset_c: float | None = Field(
+        default=None, description="Temperature of the value 0 in a TIFF: -273.15 for kelvins; default: 0 (°C)"
+    )
+    correct_drift: bool = Field(
+        default=True, description="Remove the offset of each photo and the falloff to the corners, found in overlaps"
+    )
+
+
+class ExportFile(BaseModel):
+    """One file of a workflow, with the options of `epitransfer export`."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True, allow_inf_nan=False)
+
+    to: str
+    product: Product | None = None
+    crs: str | None = None
+    cell: float | None = None
+    interval: float | str | None = None
+    max_quality: int | None = None
+    area: str | None = Field(default=None, json_schema_extra={"path": True})
+    base: float | str | None = Field(default=None, json_schema_extra={"path": True, "words": list(GroundBase)})
+    lossless: bool = False
+    index: str | None = None
+    classes: tuple[int, ...] | int | str | None = None
+    with_photos: bool = False
+    max_depth: float | None = None
+    plain: bool = False
+
+    @property
+    def surface(self) -> SurfaceCut | None:
+        """As `find_surface_cut`. A GeoTIFF has the surface by default."""
+        is_default = not (self.product or self.index) and self.to.lower().endswith((".tif", ".tiff"))
+        return find_surface_cut(Product.SURFACE if is_default else self.product, self.cell, self.max_quality)
+
+
+class ExportConfig(BaseModel):
+    """The files that `epitransfer run` writes after the stages."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    files: tuple[ExportFile, ...] = Field(
+        default=(),
+        description='Files to write, with the options of `export`: [{to = "map.tif", product = "orthophoto"}, ...]',
+    )
+    folder: str | None = Field(
+        default=None, description="Folder for these files; default: RUN/exports", json_schema_extra={"path": True}
+    )
+    area: str | None = Field(
+        default=None,
+        description="File of outlines that all maps are cut to, unless they have an `area` of their own",
+        json_schema_extra={"path": True},
+    )
+
+    @property
+    def surfaces(self) -> list[SurfaceCut]:
+        """Those in its files."""
+        return [file.surface for file in self.files if file.surface]

@@ -1,0 +1,1 @@
+"""Tables and files on disk or in object storage: their names, digests, locks and atomic writing."""

@@ -1,0 +1,1 @@
+"""Runs a function over shards: in this process, in a pool, or on a Dask cluster."""

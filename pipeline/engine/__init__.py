@@ -1,1 +1,0 @@
-"""What runs the stages: configuration, run folder, manifest, executors, progress, errors."""

@@ -1,0 +1,178 @@
+"""Joins near points to bodies, covers them with triangles, and tests rays against these."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+from scipy.spatial import cKDTree
+
+from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
+from epitransfer.pipeline.core.geometry.compiled import in_place
+from epitransfer.pipeline.core.geometry.groups import label_components
+
+NEIGHBOURS = 8
+GAP = 0.02
+"""A point lies behind or below something if it does so by this share of its depth."""
+UPRIGHT = np.array([1.0, 1.0, 3.5])
+"""In the distance between points, a height counts several times. So a roof parts from the ground."""
+# Points are linked within so many spacings.
+_LINK_SPACINGS = 2.5
+# Shares of the depth: the largest scatter of ground about its plane, and the largest RMS radius of a small body.
+_SMOOTH, _SMALL_RADIUS = 0.002, 0.2
+
+
+@dataclass(frozen=True, slots=True)
+class SeenPoints:
+    """m points and their n observations in k photos, in east, north and up."""
+
+    xyz: Floats  # (m, 3)
+    is_good: Bools  # (m,) whether nothing doubts it so far
+    ref: Ints  # (m,) its best photo
+    point: Ints  # (n,)
+    photo: Ints  # (n,)
+    centres: Floats  # (k, 3)
+    rotations: Floats  # (k, 3, 3) enu_from_cam
+
+
+@dataclass(frozen=True, slots=True)
+class Bodies:
+    """The b connected parts of m points."""
+
+    range_m: Floats  # (m,) from the best photo
+    spacing_m: float  # the usual one
+    near: Ints  # (m, NEIGHBOURS + 1) each point and its neighbours
+    links: Ints  # (l, 2)
+    triangles: Ints  # (t, 3)
+    is_smooth: Bools  # (m,) whether its neighbours form a plane that is no wall
+    body: Ints  # (m,)
+    size: Ints  # (b,) points
+    is_small: Bools  # (b,)
+    width_m: Floats  # (b,) of the shorter side, in plan
+
+    def mean(self, values: Floats | Bools) -> Floats:
+        """(b,) of values (m,)."""
+        return np.asarray(np.bincount(self.body, values) / self.size)
+
+    @property
+    def is_in_large(self) -> Bools:
+        """(m,) whether a point belongs to a body that may be the ground."""
+        return ~self.is_small[self.body]
+
+
+def join_bodies(seen: SeenPoints) -> Bodies:
+    """Needs more than NEIGHBOURS points."""
+    range_m = np.linalg.norm(seen.xyz - seen.centres[seen.ref], axis=1)
+    stretched = seen.xyz * UPRIGHT
+    apart_m, near = map(np.asarray, cKDTree(stretched, balanced_tree=False).query(stretched, NEIGHBOURS + 1))
+    spacing_m = np.median(apart_m[:, NEIGHBOURS // 2] / range_m) * range_m
+    is_linked = apart_m[:, 1:] < _LINK_SPACINGS * spacing_m[:, None]
+    links = np.column_stack([np.nonzero(is_linked)[0], near[:, 1:][is_linked]])
+    body = label_components(links, len(near))
+    size = np.bincount(body)
+
+    x, y, z = (axis - (np.bincount(body, axis) / size)[body] for axis in seen.xyz.T)
+    xx, xy, yy, zz, body_range_m = (np.bincount(body, one) / size for one in (x * x, x * y, y * y, z * z, range_m))
+    steps_m = seen.xyz[near[:, 1:]] - seen.xyz[:, None]
+    return Bodies(
+        range_m=range_m,
+        spacing_m=float(np.median(spacing_m)),
+        near=near,
+        links=links,
+        triangles=_make_fans(near[:, 1:], steps_m, is_linked),
+        is_smooth=_measure_roughness(steps_m) < _SMOOTH * range_m,
+        body=body,
+        size=size,
+        is_small=np.sqrt(xx + yy + zz) < _SMALL_RADIUS * body_range_m,
+        # Of an evenly filled rectangle.
+        width_m=np.sqrt(6.0 * np.maximum(xx + yy - np.hypot(xx - yy, 2.0 * xy), 0.0)),
+    )
+
+
+def _measure_roughness(steps_m: Floats) -> Floats:
+    """(m,) the RMS height of some points (m, k, 3) above their plane."""
+    centred = steps_m - steps_m.mean(axis=1, keepdims=True)
+    xx, xy, xz, _, yy, yz, _, _, zz = (centred.swapaxes(1, 2) @ centred).reshape(-1, 9).T
+    explained = (yy * xz**2 - 2.0 * xy * xz * yz + xx * yz**2) / np.maximum(xx * yy - xy**2, 1e-12)
+    return np.asarray(np.sqrt(np.maximum(zz - explained, 0.0) / (NEIGHBOURS - 3)))
+
+
+def _make_fans(neighbours: Ints, steps_m: Floats, is_linked: Bools) -> Ints:
+    """(t, 3) triangles between each point and its linked neighbours (m, k), in order of their azimuths."""
+    azimuth = np.where(is_linked, np.arctan2(steps_m[..., 1], steps_m[..., 0]), np.inf)
+    count = np.maximum(is_linked.sum(axis=1, keepdims=True), 1)
+    one = np.take_along_axis(neighbours, np.argsort(azimuth, axis=1), 1)
+    following = np.take_along_axis(one, np.arange(1, NEIGHBOURS + 1) % count, 1)
+    is_triangle = (np.arange(NEIGHBOURS) < count) & (count > 1)
+    # Most triangles are in three fans.
+    is_triangle &= np.arange(len(one))[:, None] < np.maximum(one, following)
+    return np.column_stack([np.nonzero(is_triangle)[0], one[is_triangle], following[is_triangle]])
+
+
+@dataclass(frozen=True, slots=True)
+class Hits:
+    """The h rays that pass a triangle."""
+
+    point: Ints  # (h,) at which each ends
+    corners: Ints  # (h, 3) of its nearest triangle
+    nearness: Floats  # (h,) at which it passes
+
+
+def pierce_triangles(view: Floats, triangles: Ints, is_ignored: Bools, ends: Ints, least_nearness: Floats) -> Hits:
+    """Tests the rays to some points, `ends` (r,), against the triangles that are nearer than a limit (r,).
+
+    `view` (m, 3) has the place of each point in an image, and a nearness that is linear in it: an inverse depth, or
+    the height in a plan. Triangles with an ignored corner do not count.
+    """
+    side = int(np.sqrt(len(ends))) + 1
+    low = view[ends, :2].min(axis=0)
+    high = view[ends, :2].max(axis=0)
+    in_cells = (view - (*low, 0.0)) * (*((side - 0.01) / np.maximum(high - low, 1e-3)), 1.0)
+    cell = in_cells[ends, :2].astype(np.int64) @ (1, side)
+    order = np.argsort(cell)
+    starts = np.searchsorted(cell[order], np.arange(side**2 + 1))
+    ends, nearness = ends[order], least_nearness[order]
+    found = np.full(len(ends), -1)
+    _find_nearest_triangles(np.ascontiguousarray(in_cells), triangles, is_ignored, ends, starts, side, nearness, found)
+    is_hit = found >= 0
+    return Hits(ends[is_hit], triangles[found[is_hit]], nearness[is_hit])
+
+
+@in_place
+def _find_nearest_triangles(
+    view: Floats, triangles: Ints, is_ignored: Bools, ends: Ints, starts: Ints, side: int, nearness: Floats, found: Ints
+) -> None:
+    """The rays are sorted by the cells of a grid. Each triangle visits those within its box."""
+    for triangle in range(len(triangles)):
+        a, b, c = triangles[triangle, 0], triangles[triangle, 1], triangles[triangle, 2]
+        if is_ignored[a] or is_ignored[b] or is_ignored[c]:
+            continue
+        ax, ay = view[a, 0], view[a, 1]
+        bx, by = view[b, 0], view[b, 1]
+        cx, cy = view[c, 0], view[c, 1]
+        area = (bx - ax) * (cy - ay) - (cx - ax) * (by - ay)
+        left = max(int(min(ax, bx, cx)), 0)
+        right = min(int(max(ax, bx, cx)), side - 1)
+        top = max(int(min(ay, by, cy)), 0)
+        bottom = min(int(max(ay, by, cy)), side - 1)
+        if area == 0.0 or left > right:
+            continue
+        for row in range(top, bottom + 1):
+            for ray in range(starts[row * side + left], starts[row * side + right + 1]):
+                x = view[ends[ray], 0] - ax
+                y = view[ends[ray], 1] - ay
+                of_b = (x * (cy - ay) - (cx - ax) * y) / area
+                of_c = ((bx - ax) * y - x * (by - ay)) / area
+                if of_b > 0.0 and of_c > 0.0 and of_b + of_c < 1.0:
+                    there = (1.0 - of_b - of_c) * view[a, 2] + of_b * view[b, 2] + of_c * view[c, 2]
+                    if there > nearness[ray]:
+                        found[ray] = triangle
+                        nearness[ray] = there
+
+
+def find_roofs(xyz: Floats, triangles: Ints, gap_m: Floats) -> Floats:
+    """(m,) the height of the highest triangle straight above each point, by more than a gap (m,); or NaN."""
+    hits = pierce_triangles(xyz, triangles, np.zeros(len(xyz), np.bool_), np.arange(len(xyz)), xyz[:, 2] + gap_m)
+    roof_m = np.full(len(xyz), np.nan)
+    roof_m[hits.point] = hits.nearness
+    return roof_m

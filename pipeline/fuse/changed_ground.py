@@ -1,0 +1,94 @@
+"""Refuses a map of several days whose common ground has changed between them: it would be right for none."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import combinations, product
+
+import numpy as np
+import pyarrow as pa
+
+from epitransfer.pipeline.core.errors import MissingInformationError
+from epitransfer.pipeline.core.flight import numpy_column, numpy_columns
+from epitransfer.pipeline.core.flight_days import format_day, list_day_starts
+from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
+from epitransfer.pipeline.core.geometry.groups import label_components
+from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinates
+
+# A cell with this share of the scene's distance as its edge has about six points of a day.
+_CELL_SHARE = 1.0 / 16.0
+_FEWEST_POINTS = 2
+_WORST_QUALITY = 3
+# A cell has changed if its mean heights differ by more than grass bends, plus the scatter within it.
+_LEAST_GAP_M = 0.2
+# A parked lorry covers less.
+_LEAST_AREA_M2 = 50.0
+_CELL = ("column", "row")
+_SUMS = ("z", "zz", "n")
+_BLOCK = tuple(product((0, 1), repeat=2))
+
+
+def check_days_agree(points: PointDataset, times_ns: Iterable[int | None], distance_m: float) -> None:
+    """Raises an error if they do not. `times_ns` are those of the photos, and `distance_m` is that of the scene."""
+    starts_ns = list_day_starts(times_ns)
+    if len(starts_ns) < 2:
+        return
+    cell_m = _CELL_SHARE * distance_m
+    scale = points.ground_scale()
+    sums = pa.concat_tables(_sum_heights(table, scale, cell_m, starts_ns) for table in points.tables())
+    cells = _average_heights(sums)
+    days = [cells.filter(numpy_column(cells, "day") == day) for day in range(len(starts_ns))]
+    for pair in combinations(range(len(days)), 2):
+        area_m2 = cell_m**2 * max(_count_raised_cells(days[one], days[other]) for one, other in (pair, pair[::-1]))
+        if area_m2 >= _LEAST_AREA_M2:
+            first, second = (format_day(starts_ns[day]) for day in pair)
+            raise MissingInformationError(
+                "E-FUSE-02",
+                "the photos are of days whose ground differs, and one map would blend them",
+                found=f"between {first} and {second}, the heights of at least {area_m2:.0f} m² have changed",
+                expected="photos of one state of the site",
+                hint="give each day its own run: name only its folders or files in ingest.photos (--photos)",
+            )
+
+
+def _sum_heights(points: pa.Table, scale: Floats, cell_m: float, starts_ns: Sequence[int]) -> pa.Table:
+    """For each cell and day: the sums of the heights and of their squares, and their number."""
+    points = points.filter(points["time"].is_valid())
+    points = points.filter(numpy_column(points, "quality") <= _WORST_QUALITY)
+    places_m = coordinates(points) * scale
+    column, row = np.floor(places_m[:, :2] / cell_m).astype(np.int64).T
+    day = np.searchsorted(starts_ns, points["time"].cast(pa.int64()).to_numpy(), side="right") - 1
+    z = places_m[:, 2]
+    return _sum_cells(pa.table({"column": column, "row": row, "day": day, "z": z, "zz": z**2, "n": np.ones(len(z))}))
+
+
+def _sum_cells(cells: pa.Table) -> pa.Table:
+    summed = cells.group_by([*_CELL, "day"], use_threads=False).aggregate([(name, "sum") for name in _SUMS])
+    return summed.rename_columns({f"{name}_sum": name for name in _SUMS})
+
+
+def _average_heights(sums: pa.Table) -> pa.Table:
+    """The mean height of each cell and day, with their variance. That is large at walls, lorries and crowns."""
+    cells = _sum_cells(sums)
+    cells = cells.filter(numpy_column(cells, "n") >= _FEWEST_POINTS)
+    z, zz, n = numpy_columns(cells, _SUMS).T
+    variance_m2 = np.maximum(zz / n - (z / n) ** 2, 0.0)
+    return pa.table({**{name: cells[name] for name in (*_CELL, "day")}, "mean": z / n, "variance": variance_m2})
+
+
+def _count_raised_cells(lower: pa.Table, higher: pa.Table) -> int:
+    """Of the largest patch in which one day is above another."""
+    both = lower.join(higher, [*_CELL], join_type="inner", right_suffix="_higher")
+    scatter_m = np.sqrt(numpy_columns(both, ("variance", "variance_higher")).sum(axis=1))
+    is_raised = numpy_column(both, "mean_higher") - numpy_column(both, "mean") > _LEAST_GAP_M + scatter_m
+    return count_largest_patch(numpy_columns(both, _CELL)[is_raised].astype(np.int64))
+
+
+def count_largest_patch(cells: Ints) -> int:
+    """Of cells (n, 2). Only blocks of two by two count, since two days may see a wall from different sides."""
+    numbers = {(column, row): number for number, (column, row) in enumerate(cells.tolist())}
+    blocks = ([numbers.get((column + east, row + north), -1) for east, north in _BLOCK] for column, row in numbers)
+    whole = np.array([block for block in blocks if -1 not in block], np.int64).reshape(-1, len(_BLOCK))
+    ends = np.column_stack([whole[:, :1].repeat(len(_BLOCK)), whole.ravel()])
+    patches = label_components(ends, len(numbers))[np.unique(whole)]
+    return int(np.bincount(patches).max(initial=0))

@@ -1,0 +1,1 @@
+"""Which photos make a pair, by baseline and epipole."""

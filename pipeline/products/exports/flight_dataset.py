@@ -1,0 +1,329 @@
+"""One GeoParquet dataset of many flights, with a table of them and a STAC collection.
+
+A flight is one file, so a reader sees all of it or nothing. That file also holds its row of the table. So the table and
+the collection can always be made again, whenever a command was stopped.
+
+The files of an earlier version get today's columns one by one, and its table last. So a command that was stopped
+meanwhile leaves each flight whole, and the next one goes on.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+from pyproj import CRS
+
+from epitransfer.pipeline.core.errors import UsageError
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.core.files.output_folder import OutputFolder
+from epitransfer.pipeline.core.files.storage import open_file
+from epitransfer.pipeline.core.flight_label import LABEL_KEY, FlightLabel
+from epitransfer.pipeline.core.geodesy.crs import crs_height_datum
+from epitransfer.pipeline.core.geodesy.crs_texts import crs_label
+from epitransfer.pipeline.core.points.geoparquet import PointDataset, PointsWriter
+from epitransfer.pipeline.core.points.stac import TileFile, build_stac_collection, build_stac_item
+from epitransfer.pipeline.products.exports.footprints import list_rows, outline_points, read_crs, tabulate_flights
+from epitransfer.pipeline.products.exports.point_files import join_row_groups
+from epitransfer.pipeline.quality.acceptance import acceptance_fields
+from epitransfer.pipeline.quality.assessment import Assessment
+from epitransfer.pipeline.quality.verdict import Judgement, verdict_tags
+from epitransfer.schemas.flights import FLIGHTS
+from epitransfer.schemas.points import BBOX, GEOMETRY, POINTS
+
+_TABLE, _COLLECTION = "flights.parquet", "collection.json"
+_ROW_KEY, _VERSION = b"epitransfer:flight", b"epitransfer:version"
+# Arrow reads the name of a partition as a dictionary, and refuses a column of that name with another type.
+_PARTITION_KEY = pa.dictionary(pa.int32(), pa.string())
+_PARTITIONED = replace(
+    POINTS,
+    columns=tuple(replace(one, type=_PARTITION_KEY) if one.name == "flight_id" else one for one in POINTS.columns),
+)
+# Readers take the ids for numbers or dates if all folders allow that. This one, without points, does not.
+_TEXT_PARTITION = "points/flight_id=none/points.parquet"
+_SURELY_TEXT = re.compile(r"(?i)(?!inf|nan|epoch)[a-z].*|\d{8}-[0-9a-f]{10}")
+# The beginnings of the photos' digests, by which a flight that has grown knows its earlier self.
+_PHOTOS_KEY = b"epitransfer:photos"
+_DIGEST_LENGTH = 12
+_Row = dict[str, Any]
+
+
+class FlightDataset:
+    """Raises a UsageError if the folder has other files in the places of its own.
+
+    Without `scratch`, it can only be read. A new dataset that `is_plain` has no partitions; another keeps its layout.
+    """
+
+    def __init__(self, folder: OutputFolder, scratch: Path | None = None, *, is_plain: bool = False) -> None:
+        self._folder, self._given_scratch = folder, scratch
+        self._earlier: set[str] = set()  # the files that lack some of today's columns
+        self._read_json(_COLLECTION)
+        self._listed, self.crs = self._read_table()
+        self.rows = self._find_flights(self._listed.values())  # by flight_id
+        if self.rows != self._listed:
+            self.crs = self._read_footer(self.rows[min(self.rows)]["file"])[1] if self.rows else None
+        self.is_plain = "=" not in self.rows[min(self.rows)]["file"] if self.rows else is_plain
+
+    @property
+    def location(self) -> str:
+        """Its path or its URL."""
+        return self._folder.location
+
+    @property
+    def _scratch(self) -> Path:
+        return require(self._given_scratch)
+
+    def has(self, flight_id: str, key: str) -> bool:
+        """Whether these very points are there."""
+        if flight_id not in self.rows:
+            return False
+        row = self.rows[flight_id]
+        self.rows[flight_id] = row | self._read_footer(row["file"])[0]
+        return bool(self.rows[flight_id]["key"] == key)
+
+    def add(
+        self,
+        points: PointDataset,
+        key: str,
+        verdict: Judgement | None,
+        errors: Assessment,
+        photos: Collection[str] = (),
+        name: str | None = None,
+    ) -> None:
+        """Adds or replaces a flight, with the digests of its `photos`. The first one gives the dataset its CRS."""
+        self.crs = self.crs or points.crs
+        label, file = require(points.label), self._scratch / "points.parquet"
+        row = _describe_flight(points, verdict, errors) | {"key": key, "name": name}
+        row["file"] = self._name_file(label.flight_id)
+        self._read_json(_name_item(label.flight_id))
+        tags = {_ROW_KEY: json.dumps(row), _PHOTOS_KEY: " ".join(sorted(shorten_digests(photos)))}
+        self._upgrade_files()
+        if not (self.is_plain or any(map(_SURELY_TEXT.fullmatch, [label.flight_id, *self.rows]))):
+            with PointsWriter(file, self.crs, points.bounds, _PARTITIONED, tags={_ROW_KEY: "{}"}):
+                pass
+            self._folder.put(file, _TEXT_PARTITION)
+        with PointsWriter(
+            file, self.crs, points.bounds, POINTS if self.is_plain else _PARTITIONED, verdict_tags(verdict),
+            epoch=points.epoch, is_portable=True, label=label, tags=tags,
+        ) as writer:  # fmt: skip
+            for table in join_row_groups(points.tables()):
+                writer.write(table)
+        row["bytes"] = file.stat().st_size
+        self._folder.put(file, row["file"])
+        self.rows[label.flight_id] = row
+
+    def _name_file(self, flight_id: str) -> str:
+        if self.is_plain:
+            # Readers skip a file that begins with an underscore.
+            return f"points/{re.sub('^_', '%5F', _escape(flight_id))}.parquet"
+        return f"points/flight_id={_escape(flight_id)}/points.parquet"
+
+    def remove(self, flight_id: str) -> None:
+        """Deletes a flight. After the last one, the next gives the dataset its CRS."""
+        self._read_json(_name_item(flight_id))
+        file = self.rows.pop(flight_id)["file"]
+        if not self.rows:
+            # Before its points: nothing would mend the catalogue of a dataset without any.
+            for name in (_TEXT_PARTITION, _TABLE, _COLLECTION):
+                self._folder.remove(name)
+            self._listed = {}
+            self.crs = None
+        self._folder.remove(_name_item(flight_id))
+        self._folder.remove(file)
+        self._earlier.discard(file)
+        if not self.rows:
+            self._earlier.clear()
+
+    def read_photos(self, flight_id: str) -> set[str]:
+        """The shortened digests of a flight's photos; none if version 0.5 or an earlier one collected it."""
+        with open_file(self._folder.locate(self.rows[flight_id]["file"])) as stream:
+            return set(pq.read_metadata(stream).metadata.get(_PHOTOS_KEY, b"").decode().split())
+
+    def write_catalogue(self) -> None:
+        """Brings the STAC items, the table and the collection up to date with the points."""
+        # Another machine may have added a flight meanwhile.
+        self.rows = self._find_flights(self.rows.values())
+        if self.crs is None:
+            return
+        self._upgrade_files()
+        self.rows = {flight_id: self._with_footprint(row) for flight_id, row in self.rows.items()}
+        items = self._folder.list_sizes("items")
+        for flight_id, row in self.rows.items():
+            if row != self._listed.get(flight_id) or _name_item(flight_id) not in items:
+                self._write_json(_name_item(flight_id), _build_item(row, self.crs))
+        if self.rows != self._listed:
+            pq.write_table(tabulate_flights(self.rows.values(), self.crs), self._scratch / _TABLE)
+            self._folder.put(self._scratch / _TABLE, _TABLE)
+            self._listed = dict(self.rows)
+        files = [_as_tile(row) for row in self.rows.values()]
+        self._write_json(_COLLECTION, build_stac_collection(files, self.crs, [*map(_name_item, self.rows)]))
+
+    def _with_footprint(self, row: _Row) -> _Row:
+        """Earlier versions stored none."""
+        if row[GEOMETRY]:
+            return row
+        with open_file(self._folder.locate(row["file"])) as stream:
+            batches = pq.ParquetFile(stream).iter_batches(columns=["x", "y"], use_threads=False)
+            return row | {GEOMETRY: outline_points(batches, _as_tile(row).bounds)}
+
+    def _upgrade_files(self) -> None:
+        for name in sorted(self._earlier):
+            file = self._scratch / "upgraded.parquet"
+            with open_file(self._folder.locate(name)) as stream:
+                try:
+                    _add_columns(pq.ParquetFile(stream, arrow_extensions_enabled=False), file)
+                except pa.ArrowInvalid as error:
+                    raise self._foreign_error(name) from error
+            size = file.stat().st_size
+            self._folder.put(file, name)
+            self.rows |= {key: row | {"bytes": size} for key, row in self.rows.items() if row["file"] == name}
+        self._earlier.clear()
+
+    def _find_flights(self, known: Iterable[_Row]) -> dict[str, _Row]:
+        """The rows of the files that are there. Only unknown files are opened."""
+        by_file = {(row["file"], row["bytes"]): row for row in known}
+        rows = {}
+        for name, size in self._folder.list_sizes("points").items():
+            if name.endswith(".parquet") and not Path(name).name.startswith("."):
+                row = by_file.get((name, size)) or self._read_footer(name)[0]
+                if row.get("file", _TEXT_PARTITION) != name:
+                    raise self._foreign_error(name)
+                if row:
+                    rows[row["flight_id"]] = dict.fromkeys(FLIGHTS.arrow_schema().names) | row | {"bytes": size}
+        return dict(sorted(rows.items()))
+
+    def _read_footer(self, name: str) -> tuple[_Row, CRS]:
+        with open_file(self._folder.locate(name)) as stream, suppress(ValueError, KeyError, TypeError):
+            tags = pq.read_metadata(stream).metadata
+            if int(tags[_VERSION]) < POINTS.version:
+                self._earlier.add(name)
+            return json.loads(tags[_ROW_KEY]), read_crs(tags)
+        raise self._foreign_error(name)
+
+    def _read_table(self) -> tuple[dict[str, _Row], CRS | None]:
+        if (data := self._read(_TABLE)) is None:
+            return {}, None
+        with suppress(ValueError):
+            table = pq.ParquetFile(pa.BufferReader(data), arrow_extensions_enabled=False).read(use_threads=False)
+            if _is_earlier_table(table.schema):
+                # So each file is opened, and shows its own version.
+                return {}, None
+            FLIGHTS.check(table)
+            return {row["flight_id"]: row for row in list_rows(table)}, read_crs(table.schema.metadata)
+        raise self._foreign_error(_TABLE)
+
+    def _read_json(self, name: str) -> Any:
+        if (data := self._read(name)) is None:
+            return None
+        with suppress(ValueError, AttributeError, TypeError):
+            content = json.loads(data)
+            if LABEL_KEY in content.get("properties", content):
+                return content
+        raise self._foreign_error(name)
+
+    def _write_json(self, name: str, content: dict[str, Any]) -> None:
+        if self._read_json(name) != content:
+            (file := self._scratch / "stac.json").write_text(json.dumps(content, indent=1) + "\n", encoding="utf-8")
+            self._folder.put(file, name)
+
+    def _read(self, name: str) -> bytes | None:
+        with suppress(FileNotFoundError), open_file(self._folder.locate(name)) as stream:
+            return stream.read()
+        return None
+
+    def _foreign_error(self, name: str) -> UsageError:
+        return UsageError(
+            "E-COLLECT-01", "a file in the dataset is damaged, or collect did not write it",
+            where=self._folder.locate(name), hint="move it away, or choose another folder",
+        )  # fmt: skip
+
+
+def shorten_digests(digests: Iterable[str]) -> set[str]:
+    """As a dataset stores them."""
+    return {digest[:_DIGEST_LENGTH] for digest in digests}
+
+
+def has_automatic_id(row: Mapping[str, Any]) -> bool:
+    """Whether a flight is named after its photos."""
+    return any(row["flight_id"].endswith(f"-{photos['sha256'][:10]}") for photos in json.loads(row["inputs"])[:1])
+
+
+def _is_earlier_table(schema: pa.Schema) -> bool:
+    version = int((schema.metadata or {}).get(_VERSION, FLIGHTS.version))
+    return version < FLIGHTS.version and schema.names == FLIGHTS.arrow_schema().names[: len(schema)]
+
+
+def _add_columns(stored: pq.ParquetFile, file: Path) -> None:
+    """Copies the points of an earlier version, with their metadata; the new columns are empty."""
+    schema = stored.schema_arrow
+    new = [field for field in POINTS.arrow_schema() if field.name not in schema.names]
+    schema = pa.schema([*schema, *new], {**schema.metadata, _VERSION: str(POINTS.version)})
+    texts = ["frame_id", "tile", "flight_id"]
+    with pq.ParquetWriter(file, schema, compression="zstd", compression_level=1, use_dictionary=texts) as writer:
+        for group in range(stored.num_row_groups):
+            table = stored.read_row_group(group, use_threads=False)
+            empty = (pa.nulls(len(table), field.type) for field in new)
+            writer.write_table(pa.Table.from_arrays([*table.columns, *empty], schema=schema))
+
+
+def find_first_time_ns(points: PointDataset) -> int | None:
+    """Of the earliest exposure that gave a point."""
+    firsts = (pc.min(table["time"]).value for table in points.within(None, ["time"]))
+    return min(filter(None, firsts), default=None)
+
+
+def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: Assessment) -> _Row:
+    label, judged = require(points.label), verdict_tags(verdict)
+    return {
+        "flight_id": label.flight_id,
+        "product": "dense" if points.is_dense else "points",
+        "points": points.rows,
+        "first_time": find_first_time_ns(points),
+        "last_time": points.last_time_ns,
+        "clock": require(points.label).clock,
+        **acceptance_fields(verdict.acceptance if verdict else None),
+        "verdict": judged.get("verdict", ""),
+        "verdict_reasons": judged.get("verdict_reasons", "[]"),
+        "caution": judged.get("caution"),
+        **errors.to_columns(),
+        **{side.name: bound for side, bound in zip(BBOX, points.bounds, strict=True)},
+        "crs": crs_label(points.crs),
+        "height_datum": crs_height_datum(points.crs),
+        "version": label.version,
+        "settings": json.dumps(label.settings),
+        "inputs": json.dumps(label.inputs),
+        GEOMETRY: outline_points(points.within(None, ()), points.bounds),
+    }
+
+
+def _escape(flight_id: str) -> str:
+    """Percent-encoded, as readers of partitions expect it. Windows drops a dot at the end of a name."""
+    return quote(flight_id, safe="").replace(".", "%2E").replace("~", "%7E")
+
+
+def _name_item(flight_id: str) -> str:
+    """Without percent signs, which only some readers of STAC decode."""
+    return f"items/{_escape(flight_id).replace('%', '~')}.json"
+
+
+def _as_tile(row: _Row) -> TileFile:
+    times_ns = None if row["first_time"] is None else (row["first_time"], row["last_time"])
+    return TileFile(quote(Path(row["file"]).stem), row["points"], tuple(row[side.name] for side in BBOX), times_ns)
+
+
+def _build_item(row: _Row, crs: CRS) -> dict[str, Any]:
+    label = FlightLabel(row["version"], row["flight_id"], json.loads(row["settings"]), json.loads(row["inputs"]))
+    folder = "../" + quote(row["file"].rpartition("/")[0], safe="/=")
+    points = "Accepted points" if row.get("accepted") else "Points"
+    item = build_stac_item([_as_tile(row)], crs, folder, f"{points} with the verdict {row['verdict']}", label)
+    links = [{"rel": rel, "href": f"../{_COLLECTION}", "type": "application/json"} for rel in ("root", "collection")]
+    return item | {"collection": LABEL_KEY, "links": links}

@@ -1,0 +1,1 @@
+"""The verdict on a map, its assessment, and its acceptance."""

@@ -1,0 +1,95 @@
+"""The errors of the depths against each position of the reference, and the figures that follow from them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+
+from epitransfer.pipeline.core.facts import HeightErrors, ScoreFacts, require
+from epitransfer.pipeline.quality.references import DEPTH_IMAGES, SWEEPS
+from epitransfer.pipeline.score.point_fits import RegisteredMap
+from epitransfer.pipeline.score.ray_errors import RayErrors, measure_from_above, measure_on_rig
+from epitransfer.pipeline.score.reference import DepthImages
+from epitransfer.pipeline.score.scoring import WRONG_M, Scores, ScoringJob, height_accuracy, run_metrics
+
+
+@dataclass(frozen=True, slots=True)
+class DepthComparison:
+    """Where a shift is missing, the scores are those of the field before."""
+
+    job: ScoringJob
+    at_control: Scores  # with the reference shifted to the control points, or by `find_shift`
+    delivered: Scores  # without that shift
+    registered: Scores  # without the shift that the registration has found
+
+    @classmethod
+    def of(cls, job: ScoringJob, scores: Sequence[Scores]) -> DepthComparison:
+        """From the result of `score_run`."""
+        return cls(job, at_control=scores[0], delivered=scores[1 if job.shift else 0], registered=scores[-1])
+
+    @property
+    def n_matches(self) -> int:
+        """The number of depths."""
+        return sum(frame.n_matches for frame in self.at_control.frames)
+
+    @property
+    def n_scored(self) -> int:
+        """The number of those that have a reference."""
+        return sum(frame.n_scored for frame in self.at_control.frames)
+
+    def list_metrics(self) -> dict[str, Any]:
+        """The entries of metrics.json that sparse and dense depths both have."""
+        registered = None
+        if self.job.registered is not None:
+            metrics = run_metrics(self.job, self.registered)
+            registered = {key: metrics[key] for key in ("methods", "calibration", "map", "by_class")}
+        return {**run_metrics(self.job, self.at_control), "registered": registered}
+
+
+def measure_depths(comparison: DepthComparison, registered: RegisteredMap) -> ScoreFacts:
+    """The errors along the rays, as far as the reference shows them."""
+    delivered = _join_rays(comparison.delivered)
+    moved = _join_rays(comparison.registered)
+    if fit := registered.fit:
+        delivered = delivered.select_measured(fit, fit.height_bias_m)
+        smooth = moved.select_measured(fit, 0.0)
+    else:
+        delivered = delivered.select_smooth()
+        smooth = moved.select_smooth()
+    frames = comparison.registered.frames
+    scored_share = sum(frame.n_scored for frame in frames) / max(sum(frame.n_matches for frame in frames), 1)
+    smooth_share = len(smooth.error) / max(len(moved.error), 1)
+    facts = _check_depths(comparison.job, delivered, smooth, registered)
+    return facts | ScoreFacts(measured_depths_share=scored_share * smooth_share)
+
+
+def _join_rays(scores: Scores) -> RayErrors:
+    return RayErrors.join([require(frame.rays) for frame in scores.frames])
+
+
+def _check_depths(job: ScoringJob, delivered: RayErrors, moved: RayErrors, registered: RegisteredMap) -> ScoreFacts:
+    if isinstance(job.reference, DepthImages):
+        return measure_on_rig(delivered, require(DEPTH_IMAGES.mounting))
+    if job.reference.per_photo or job.mounting_covariance is not None:
+        return measure_on_rig(delivered, require(SWEEPS.mounting))
+    if not job.reference.from_above:
+        return ScoreFacts(depth=delivered.check())
+    if registered.errors.without_datum_m is None:
+        return ScoreFacts()
+    return measure_from_above(delivered if job.height_sigma_m is None else None, moved)
+
+
+def measure_heights(delivered: Scores, moved: Scores, registered: RegisteredMap) -> HeightErrors:
+    """The shift is that of the delivered map. The other figures leave it out, on all three axes."""
+    has_no_ground = registered.fit and registered.errors.without_shift_m is None
+    if has_no_ground or not (shifted := height_accuracy(delivered.frames)):
+        return HeightErrors()
+    errors = shifted | height_accuracy(moved.frames) | {"shift_m": shifted["shift_m"]}
+    if registered.fit and len(above_m := registered.fit.over_planes_m):
+        # The ray of a depth may pass a crown or an edge that only one of both shows. The place of a point does not.
+        wrong_share = float(np.mean(np.abs(above_m - np.median(above_m)) > WRONG_M))
+        errors |= {"sigma_m": require(registered.errors.without_shift_m), "wrong_share": wrong_share}
+    return HeightErrors.of(errors)

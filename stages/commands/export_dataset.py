@@ -1,0 +1,132 @@
+"""`epitransfer export DATASET`: cuts one file of points out of many flights."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import shapely
+
+from epitransfer.pipeline.core.errors import MissingInformationError, UnusableMapError, UsageError, quote
+from epitransfer.pipeline.core.export_settings import Product
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.core.files.output_folder import OutputFolder
+from epitransfer.pipeline.core.geodesy.crs import crs_height_datum
+from epitransfer.pipeline.core.geodesy.vertical_datums import UNCONVERTIBLE
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.points.reprojection import convert_points
+from epitransfer.pipeline.core.points.selection import empty_area_error, select_area, select_quality
+from epitransfer.pipeline.core.progress import list_first, pluralize, say
+from epitransfer.pipeline.products.exports.cut_verdicts import is_fit, judge_cut, name_flight
+from epitransfer.pipeline.products.exports.files import new_file, refuse_existing
+from epitransfer.pipeline.products.exports.flight_dataset import FlightDataset
+from epitransfer.pipeline.products.exports.formats import FormatKind
+from epitransfer.pipeline.products.measuring.areas import place_area
+from epitransfer.schemas.points import BBOX, GEOMETRY
+from epitransfer.stages.commands.export_requests import Export, ExportRequest
+from epitransfer.stages.engine.delivery import WAY_ROUND
+
+_Row = Mapping[str, Any]
+
+
+def export_dataset(
+    folder: Path, request: ExportRequest, flights: Sequence[str], *, overwrite: bool, strict: bool
+) -> Export:
+    """Opens only the files of the flights that are asked for and touch the area. Without `flights`, all count."""
+    _check_request(folder, request)
+    refuse_existing(request.to, overwrite=overwrite)
+    dataset = FlightDataset(OutputFolder(folder))
+    rows = _select_flights(dataset, flights, folder)
+    area = place_area(request.area, require(dataset.crs), _join_bounds(rows)) if request.area else None
+    if area is not None and not (rows := [row for row in rows if area.intersects(_read_footprint(row))]):
+        raise empty_area_error("no flight has points there")
+
+    points = PointDataset(folder, files=[folder / row["file"] for row in rows])
+    if len(rows) > 1:
+        # The settings and the datum of one flight are not those of the file.
+        points.label = None
+    points = select_quality(select_area(points, area), request.max_quality)
+    rows = [row for row in rows if folder / row["file"] in points.files]
+    if strict:
+        _refuse_unfit(rows, folder)
+    if crs_height_datum(points.crs) in UNCONVERTIBLE:
+        _refuse_two_zeros(rows, area, folder)
+    judgement = judge_cut(rows)
+    if request.crs:
+        points, messages = convert_points(points, request.crs, None, {})
+        for message in messages:
+            say(message)
+
+    options = {"plain": True} if request.plain else {}
+    request.to.parent.mkdir(parents=True, exist_ok=True)
+    with new_file(request.to, points.crs, overwrite=overwrite, export_format=request.format) as path:
+        request.format.write(points, path, verdict=judgement, **options)
+    summary = f"{points.rows} points of {pluralize(len(rows), 'flight')}: {list_first([*map(name_flight, rows)])}"
+    return Export(request.to, Product(rows[0]["product"]), summary, judgement)
+
+
+def _check_request(folder: Path, request: ExportRequest) -> None:
+    if request.format.kind is not FormatKind.POINTS or request.product is Product.TERRAIN or request.classes:
+        raise UsageError(
+            "E-EXPORT-11", "a dataset has only points, without classes", where=str(folder),
+            expected="a format of points, such as .laz, .gpkg or .csv", hint="export other products from the run",
+        )  # fmt: skip
+    target, root = request.to.resolve(), folder.resolve()
+    if target.is_relative_to(root / "points") or target == root / "flights.parquet":
+        raise UsageError(
+            "E-EXPORT-06", "cannot export into the files of the dataset", where=str(request.to),
+            hint=f"--to {root.parent / target.name}",
+        )  # fmt: skip
+    request.format.check_installed()
+
+
+def _select_flights(dataset: FlightDataset, wanted: Sequence[str], folder: Path) -> list[_Row]:
+    """By their ids, or by the names of their cards."""
+    rows = list(dataset.rows.values())
+    known = {name for row in rows for name in (row["flight_id"], row["name"])}
+    if (unknown := [name for name in wanted if name not in known]) or not rows:
+        raise UsageError(
+            "E-EXPORT-11", "the dataset has no such flight", where=str(folder), found=list_first(unknown),
+            expected=list_first([*map(name_flight, rows)]),
+            hint="in a season, the column `dataset` of flights.csv names the dataset of each flight",
+        )  # fmt: skip
+    return [row for row in rows if not wanted or {row["flight_id"], row["name"]} & {*wanted}]
+
+
+def _join_bounds(rows: Sequence[_Row]) -> list[float]:
+    bounds = np.array([[row[side.name] for side in BBOX] for row in rows])
+    return [*bounds[:, :3].min(axis=0), *bounds[:, 3:].max(axis=0)]
+
+
+def _read_footprint(row: _Row) -> shapely.Geometry:
+    """Earlier versions stored only the bounds."""
+    if row[GEOMETRY]:
+        return shapely.from_wkb(row[GEOMETRY])
+    return shapely.box(row["xmin"], row["ymin"], row["xmax"], row["ymax"])
+
+
+def _refuse_unfit(rows: Sequence[_Row], folder: Path) -> None:
+    if unfit := [name_flight(row) for row in rows if not is_fit(row)]:
+        raise UnusableMapError(
+            "E-VERDICT-01", "some flights are unfit or out of date; nothing was delivered", where=str(folder),
+            found=list_first(unfit), hint=f"choose the others with --flight; or, {WAY_ROUND}",
+        )  # fmt: skip
+
+
+def _refuse_two_zeros(rows: Sequence[_Row], area: shapely.Geometry | None, folder: Path) -> None:
+    """The same ground would lie in the file twice, at heights that no sigma covers."""
+    footprints = np.array([*map(_read_footprint, rows)])
+    if area is not None:
+        footprints = shapely.intersection(footprints, area)
+    for first, second in shapely.STRtree(footprints).query(footprints, "intersects").T:
+        if first < second:
+            raise MissingInformationError(
+                "E-EXPORT-63", "these flights overlap, and each has its own zero of heights, such as its take-off",
+                where=str(folder), found=f"{name_flight(rows[first])} and {name_flight(rows[second])}",
+                hint=f"cut one at a time, as with --flight {quote(rows[first]['flight_id'])}; or give them one "
+                "datum (refine.control_points, refine.reference), and collect them into a new folder",
+            )  # fmt: skip
+    if len(rows) > 1:
+        say("warning: these flights share no ground and no height datum, so each has its own zero of z")

@@ -1,0 +1,1 @@
+"""Runs the stages: settings, workflow, plan, and the run folder with its results."""

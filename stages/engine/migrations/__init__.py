@@ -1,0 +1,1 @@
+"""Opens what earlier versions have stored."""

@@ -1,0 +1,146 @@
+"""Cameras with known faults in their tags against the lens that the photos show."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from epitransfer.pipeline.core.errors import MissingInformationError
+from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
+from epitransfer.pipeline.ingest.orientation.lens_changes import apply_lens_changes
+from epitransfer.pipeline.ingest.orientation.lens_checks import (
+    KnownScale,
+    check_lenses,
+    find_turned_photos,
+    needs_height,
+)
+from epitransfer.pipeline.ingest.orientation.log_checks import judge_log
+from epitransfer.pipeline.ingest.orientation.options import ALL_RULES
+from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration
+from tests.support.scenes.survey_orientation import (
+    HEIGHT_M,
+    LENS,
+    LENS_SIGMAS,
+    orientation_of,
+    true_poses,
+    with_turned_pixels,
+)
+
+OBLIQUE, NADIR = true_poses(-60.0), true_poses(-90.0)
+GUESSED = 0.3
+
+
+def with_focal(focal_px):
+    return replace(LENS, fx=focal_px, fy=focal_px)
+
+
+def tagged(camera, focal_sigma=LENS_SIGMAS.focal, above_takeoff_m=None, centre_m=np.nan):
+    lens = CameraCalibration(camera, "EXIF", replace(LENS_SIGMAS, focal=focal_sigma))
+    frames = [Frame(name, "cam", above_takeoff_m=above_takeoff_m, centre_m=np.full(3, centre_m)) for name in OBLIQUE]
+    return LoggedFlight(frames, {"cam": lens})
+
+
+def revise(log, found, height_m=None):
+    """The lens after its check."""
+    return apply_lens_changes(log, check_lenses(log, found, KnownScale(height_m))).lenses["cam"]
+
+
+@pytest.mark.parametrize(("stated_px", "sigma"), [(1000.0, 0.02), (1900.0, 0.02), (1450.0, GUESSED)])
+def test_a_wrong_or_guessed_focal_length_is_replaced(stated_px, sigma):
+    log = tagged(with_focal(stated_px), sigma)
+    (change,) = check_lenses(log, orientation_of(OBLIQUE), KnownScale())
+    assert change.describe().endswith("focal length of cam (about 1400 px from matches between photos)")
+    assert ("unknown" in change.describe()) == (sigma == GUESSED)
+    lens = change.lenses["cam"]
+    assert (lens.camera.fx, lens.camera.fy) == pytest.approx((1400.0, 1400.0))
+    assert 0.02 < lens.sigmas.focal < GUESSED
+    assert log.lenses["cam"].camera.fx == stated_px
+
+
+@pytest.mark.parametrize(
+    ("stated_px", "found"),
+    [
+        pytest.param(1200.0, orientation_of(OBLIQUE), id="nearly right"),
+        pytest.param(1000.0, orientation_of(NADIR), id="all look down"),
+        pytest.param(1000.0, orientation_of(OBLIQUE, focal_sigma=0.15), id="not determined"),
+        pytest.param(1000.0, orientation_of({}), id="not oriented"),
+    ],
+)
+def test_a_stated_focal_length_stays_unless_the_photos_disprove_it(stated_px, found):
+    assert check_lenses(tagged(with_focal(stated_px)), found, KnownScale()) == []
+
+
+def looking_down_with(focal_px):
+    """Looking down, a wrong focal length scales all depths. A third of the tie points are on roofs."""
+    depths_m = np.repeat([HEIGHT_M, HEIGHT_M, HEIGHT_M - 12.0], 10) * focal_px / LENS.fx
+    points = np.column_stack([np.zeros((len(depths_m), 2)), depths_m])
+    found = orientation_of(NADIR, lens=with_focal(focal_px))
+    return replace(found, flight=replace(found.flight, tie_points=dict.fromkeys(NADIR, points)))
+
+
+def test_looking_down_the_height_above_take_off_gives_the_focal_length():
+    lens = revise(tagged(with_focal(1000.0), GUESSED, HEIGHT_M), looking_down_with(1100.0))
+    assert lens.camera.fx == pytest.approx(LENS.fx)
+    assert lens.source == "the height above take-off"
+
+
+def test_looking_down_a_known_height_overrules_that_above_take_off():
+    lens = revise(tagged(with_focal(1000.0), GUESSED, 0.4 * HEIGHT_M), looking_down_with(1100.0), HEIGHT_M)
+    assert (lens.camera.fx, lens.sigmas.focal) == pytest.approx((LENS.fx, 0.04))
+
+
+@pytest.mark.parametrize(("sigma", "is_nadir"), [(GUESSED, True), (GUESSED, False), (0.02, True)])
+def test_only_a_doubtful_lens_that_looks_down_needs_a_height(sigma, is_nadir):
+    found = looking_down_with(1100.0) if is_nadir else orientation_of(OBLIQUE)
+    assert needs_height(tagged(LENS, sigma), found, ALL_RULES) == (sigma == GUESSED and is_nadir)
+
+
+def test_looking_down_without_a_height_keeps_the_guess_but_needs_positions():
+    found = looking_down_with(1100.0)
+    assert check_lenses(tagged(with_focal(1000.0), GUESSED, centre_m=0.0), found, KnownScale()) == []
+    with pytest.raises(MissingInformationError, match="the focal length is unknown"):
+        check_lenses(tagged(with_focal(1000.0), GUESSED), found, KnownScale())
+
+
+@pytest.mark.parametrize(
+    ("focal_px", "k1", "model"), [(900.0, -1 / 3, "fisheye"), (900.0, -0.05, "pinhole"), (2500.0, -1 / 3, "pinhole")]
+)
+def test_only_a_wide_lens_with_strong_barrel_distortion_is_a_fisheye(focal_px, k1, model):
+    """An equidistant lens maps r to atan(r) = r (1 - r^2 / 3 + ...)."""
+    seen = replace(with_focal(focal_px), model="brown", distortion=(k1, 0.0, 0.0, 0.0, 0.0))
+    assert revise(tagged(with_focal(focal_px)), orientation_of(OBLIQUE, lens=seen)).camera.model == model
+
+
+@pytest.mark.parametrize(("k1", "model"), [(1 / 3, "pinhole"), (0.06, "fisheye")])
+def test_an_action_camera_that_straightens_its_photos_is_no_fisheye(k1, model):
+    """A pinhole maps the angle t to tan(t) = t (1 + t^2 / 3 + ...)."""
+    nominal = replace(with_focal(900.0), model="fisheye", distortion=(0.0,) * 4)
+    seen = replace(nominal, distortion=(k1, 0.0, 0.0, 0.0))
+    assert revise(tagged(nominal), orientation_of(OBLIQUE, lens=seen)).camera.model == model
+
+
+UPRIGHT = replace(LENS, width=1200, height=1600, cx=590.0, cy=810.0)
+
+
+def verdicts_with_one_turned(quarters):
+    return judge_log(orientation_of(NADIR | {"f07": with_turned_pixels(NADIR["f07"], quarters)}, NADIR))
+
+
+@pytest.mark.parametrize(("lens", "quarters"), [(UPRIGHT, 1), (LENS, 2), (UPRIGHT, 3)])
+def test_a_turned_photo_gets_a_camera_of_its_own(lens, quarters):
+    given = tagged(replace(lens, readout_s=0.03))
+    name = f"cam-turned{90 * quarters}"
+    log = apply_lens_changes(given, find_turned_photos(given, verdicts_with_one_turned(quarters)))
+    assert {frame.frame_id: frame.camera_id for frame in log.frames if frame.camera_id != "cam"} == {"f07": name}
+    assert log.lenses["cam"] == given.lenses["cam"]
+    own = log.lenses[name]
+    assert (own.camera.cx, own.camera.cy) == ((lens.width - 1) / 2, (lens.height - 1) / 2)
+    # The true principal point is 14 px from the centre, and the rows may be read in any direction.
+    assert own.sigmas.centre_px > 14.0
+    assert own.camera.readout_s == 0.0
+    assert own.sigmas.readout_s >= 0.03
+
+
+@pytest.mark.parametrize("quarters", [0, 1, 3])
+def test_a_wide_photo_was_not_turned_by_a_quarter(quarters):
+    assert find_turned_photos(tagged(LENS), verdicts_with_one_turned(quarters)) == []

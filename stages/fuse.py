@@ -16,11 +16,11 @@ from epitransfer.pipeline.core.points.reprojection import run_transform
 from epitransfer.pipeline.core.points.tiling import USUAL_TILE_M
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.fuse.flight_fusion import FusionFolders
+from epitransfer.pipeline.fuse.settings import FuseConfig
 from epitransfer.pipeline.fuse.step import FusedPoints, FuseInputs, fuse_points, propose_tile_sizes
 from epitransfer.pipeline.fuse.tile_fusion import FusionLimits
 from epitransfer.pipeline.inputs.control_points import with_expected_datum
 from epitransfer.stages.engine.loading import load_control_conversion, load_flight, load_map_facts
-from epitransfer.stages.engine.settings import FuseConfig
 from epitransfer.stages.engine.stage import Context
 
 _STAC_ITEM = "points.stac.json"

@@ -6,8 +6,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import chain
 
-import numpy as np
-
 from epitransfer.pipeline.core.facts import IngestFacts, UnusedInputs
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.ingest.georeferencing.ingest_findings import (
@@ -19,31 +17,23 @@ from epitransfer.pipeline.ingest.georeferencing.ingest_findings import (
     summary,
 )
 from epitransfer.pipeline.ingest.georeferencing.ingest_tables import IngestTables, track_tables
-from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams, Mount
+from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
-from epitransfer.pipeline.ingest.step import (
-    IngestedFlight,
-    IngestFolders,
-    IngestInputs,
-    IngestOptions,
-    KnownSite,
-    ingest_flight,
-)
+from epitransfer.pipeline.ingest.settings import IngestConfig
+from epitransfer.pipeline.ingest.step import IngestedFlight, IngestFolders, IngestInputs, KnownSite, ingest_flight
 from epitransfer.pipeline.inputs.readers.files import as_list
 from epitransfer.pipeline.inputs.readers.text.column_names import UNUSED_COLUMNS
 from epitransfer.pipeline.inputs.readers.unused_files import describe_suspects, list_unused_columns, list_unused_files
-from epitransfer.stages.engine.options import copy_settings
-from epitransfer.stages.engine.settings import IngestConfig, MountConfig
 from epitransfer.stages.engine.stage import Context
 
 
 def run(config: IngestConfig, context: Context, options: OrientationOptions = ALL_RULES) -> str:
     """Reads all input files and writes the tables; `frames` has the reason why an image is not usable."""
-    inputs = _load(config, context)
+    inputs = _load(config, context, options)
     # First, since a log that was left out may be why the stage fails.
     unused = _list_unused_files(config, context)
     folders = IngestFolders(context.output_path("images"), context.output_path("sweeps"))
-    flight = ingest_flight(inputs, _choose_options(config, options), folders, context)
+    flight = ingest_flight(inputs, config, folders, context)
     for note in _list_notes(flight, config):
         say(f"note: {note}")
     for warning in _list_warnings(flight, config):
@@ -53,31 +43,15 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
     return summary(_final_tables(flight), flight.facts)
 
 
-def _load(config: IngestConfig, context: Context) -> IngestInputs:
-    return copy_settings(
-        config,
-        IngestInputs,
+def _load(config: IngestConfig, context: Context, options: OrientationOptions) -> IngestInputs:
+    return IngestInputs(
         photo_root=config.photo_root(),
         photo_files=config.photo_files(),
         panel_files=config.panel_files(),
         site=KnownSite.from_settings(context.setting),
         check_place=context.check_later_stages,
+        rules=options,
     )
-
-
-def _choose_options(config: IngestConfig, orientation: OrientationOptions) -> IngestOptions:
-    mount = _mount(config.mount)
-    lidar_mount = _mount(config.lidar_mount) if config.lidar_mount else None
-    return copy_settings(config, IngestOptions, mount=mount, lidar_mount=lidar_mount, orientation=orientation)
-
-
-def _mount(config: MountConfig) -> Mount:
-    """The mount in radians; a missing angle is 0 if another angle is given."""
-    angles = (config.yaw_deg, config.pitch_deg, config.roll_deg)
-    if all(angle is None for angle in angles):
-        return Mount(None, config.lever_arm_m)
-    yaw, pitch, roll = (float(np.radians(angle or 0.0)) for angle in angles)
-    return Mount((yaw, pitch, roll), config.lever_arm_m)
 
 
 def _final_tables(flight: IngestedFlight) -> IngestTables:

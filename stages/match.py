@@ -9,16 +9,15 @@ from epitransfer.pipeline.core.facts import IngestFacts, PairFacts
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.match.matcher_factory import choose_matcher_device
 from epitransfer.pipeline.match.networks.weights import find_matcher_weights
-from epitransfer.pipeline.match.step import MatchedPairs, MatchInputs, MatchOptions, match_pairs
+from epitransfer.pipeline.match.settings import MatchConfig
+from epitransfer.pipeline.match.step import MatchedPairs, MatchInputs, match_pairs
 from epitransfer.stages.engine.loading import add_orientation, load_flight, read_overlaps
-from epitransfer.stages.engine.options import copy_settings
-from epitransfer.stages.engine.settings import MatchConfig
 from epitransfer.stages.engine.stage import Context
 
 
 def run(config: MatchConfig, context: Context) -> str:
     """Extracts the features of each image, matches the pairs and writes `matches`."""
-    matched = match_pairs(_load(context), copy_settings(config, MatchOptions), context.output_path("matches"), context)
+    matched = match_pairs(_load(context), config, context.output_path("matches"), context)
     context.record_facts(matched.facts)
     context.record_item_counts(matched.n_pairs, matched.n_without_inliers)
     if matched.n_reused:

@@ -9,16 +9,15 @@ from epitransfer.pipeline.core.flight import Flight, numpy_column
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.pair.pair_table import format_range
 from epitransfer.pipeline.pair.pairing import two_digits
-from epitransfer.pipeline.pair.step import ChosenPairs, PairInputs, PairOptions, choose_pairs, order_usable_frames
+from epitransfer.pipeline.pair.settings import PairConfig
+from epitransfer.pipeline.pair.step import ChosenPairs, PairInputs, choose_pairs, order_usable_frames
 from epitransfer.stages.engine.loading import add_orientation, read_overlaps
-from epitransfer.stages.engine.options import copy_settings
-from epitransfer.stages.engine.settings import PairConfig
 from epitransfer.stages.engine.stage import Context
 
 
 def run(config: PairConfig, context: Context) -> str:
     """Checks all candidate pairs and writes `pairs`."""
-    pairs = choose_pairs(_load(context), copy_settings(config, PairOptions), partial(context.map_each, label="photos"))
+    pairs = choose_pairs(_load(context), config, partial(context.map_each, label="photos"))
     context.write("pairs", pairs.table)
     context.record_facts(pairs.facts)
     if pairs.scene.warning:

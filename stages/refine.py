@@ -20,20 +20,19 @@ from epitransfer.pipeline.refine.control.length_scale import describe_lengths
 from epitransfer.pipeline.refine.flight.hand_eye import describe_mount, with_rigid_mount
 from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from epitransfer.pipeline.refine.refinement_summary import summarize_refinement, warn_of_refinement
-from epitransfer.pipeline.refine.step import RefinedPoses, RefineInputs, RefineOptions, RefineOutputs, refine_poses
+from epitransfer.pipeline.refine.settings import RefineConfig
+from epitransfer.pipeline.refine.step import RefinedPoses, RefineInputs, RefineOutputs, refine_poses
 from epitransfer.pipeline.refine.tie_matches import TieMatches, read_ties
 from epitransfer.stages.engine.loading import add_orientation, load_flight
-from epitransfer.stages.engine.options import copy_settings
-from epitransfer.stages.engine.settings import RefineConfig
 from epitransfer.stages.engine.stage import Context
 from epitransfer.stages.engine.survey_inputs import find_surveyed_list, load_survey
 
 
 def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEFAULT_OPTIONS) -> str:
     """Refines the poses; writes `features`, `relative_poses`, `poses`, `pose_covariances`, `refined_cameras`."""
-    inputs = _load(config, context)
+    inputs = _load(config, context, options)
     outputs = RefineOutputs(context.output_path("features"), context.output_path("relative_poses"))
-    refined = refine_poses(inputs, copy_settings(config, RefineOptions, adjustment=options), outputs, context)
+    refined = refine_poses(inputs, config, outputs, context)
     for name, table in refined.tabulate(inputs.frames, context.read("cameras")).items():
         context.write(name, table)
     context.record_facts(refined.facts)
@@ -42,7 +41,7 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     return _summarise(refined, len(inputs.log.pairs), config.mode)
 
 
-def _load(config: RefineConfig, context: Context) -> RefineInputs:
+def _load(config: RefineConfig, context: Context, options: AdjustmentOptions) -> RefineInputs:
     log = _load_log(context)
     distances = context.facts_of(PairFacts).distances
     return RefineInputs(
@@ -54,6 +53,7 @@ def _load(config: RefineConfig, context: Context) -> RefineInputs:
         overruled=overruled_poses_from_table(context.read("first_poses")) if log.first_poses else {},
         survey=partial(load_survey, context, config, log),
         distance_m=distances.scene_m if distances else None,
+        rules=options,
     )
 
 

@@ -35,9 +35,9 @@ from epitransfer.pipeline.score.reference import (
 )
 from epitransfer.pipeline.score.reference_error import ReferenceAccuracy, measure_accuracy
 from epitransfer.pipeline.score.scoring import ScoringJob, summarize_scores, to_json
-from epitransfer.pipeline.score.step import DeliveredMap, DenseResults, MapScore, ScoreInputs, ScoreOptions, score_map
+from epitransfer.pipeline.score.settings import ScoreConfig
+from epitransfer.pipeline.score.step import DeliveredMap, DenseResults, MapScore, ScoreInputs, score_map
 from epitransfer.stages.engine.loading import load_flight, load_map_facts
-from epitransfer.stages.engine.options import copy_settings
 from epitransfer.stages.engine.results import has_dense_points
 from epitransfer.stages.engine.score_inputs import (
     evaluate_control_points,
@@ -52,7 +52,6 @@ from epitransfer.stages.engine.score_inputs import (
     read_tiles,
     resolve_range,
 )
-from epitransfer.stages.engine.settings import ScoreConfig
 from epitransfer.stages.engine.stage import Context
 
 # Shares of the depths far behind the reference that point to wrong units, and to things that moved.
@@ -66,7 +65,7 @@ def run(config: ScoreConfig, context: Context) -> str:
     """Compares `depths` with the reference; writes `scores/metrics.json` and `scores/pixels.parquet`."""
     inputs = _load(config, context)
     folder = context.output_path("scores")
-    score = score_map(inputs, copy_settings(config, ScoreOptions), folder, context)
+    score = score_map(inputs, config, folder, context)
     (folder / "metrics.json").write_text(to_json(score.metrics), encoding="utf-8")
     context.record_facts(score.facts)
     context.record_item_counts(len(inputs.views), 0)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain, compress
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -27,13 +27,13 @@ from epitransfer.pipeline.depth.completion.search import SearchPlan
 from epitransfer.pipeline.depth.completion.views import label_places, list_candidates
 from epitransfer.pipeline.depth.estimation import (
     DepthLimits,
-    VirtualBaseline,
     count_hinged_photos,
     label_parts,
     measure_parts,
 )
 from epitransfer.pipeline.depth.photo_depths import DepthInputs
 from epitransfer.pipeline.depth.refusals import explain_no_depths
+from epitransfer.pipeline.depth.settings import DepthConfig
 from epitransfer.pipeline.depth.strips import measure_beside_share, measure_distances
 from epitransfer.pipeline.depth.tables import estimate_frames, survey_depths
 from epitransfer.pipeline.depth.unmapped import explain_unmapped
@@ -63,18 +63,6 @@ class OrientedMatches:
 
 
 @dataclass(frozen=True, slots=True)
-class TransferOptions:
-    """The settings of `[depth]`."""
-
-    methods: Sequence[str] = ("epitransfer", "dlt")
-    virtual_view: str = "adaptive"
-    virtual_baseline_m: VirtualBaseline = "auto"
-    max_relative_sigma: float = 0.25
-    max_range_m: float | Literal["auto"] = "auto"
-    max_miss_sigmas: float = 4.0
-
-
-@dataclass(frozen=True, slots=True)
 class DepthFolders:
     """Where the two datasets are written."""
 
@@ -93,13 +81,11 @@ class EstimatedDepths:
     facts: DepthFacts
 
 
-def transfer_depths(
-    inputs: OrientedMatches, options: TransferOptions, folders: DepthFolders, work: Work
-) -> EstimatedDepths:
+def transfer_depths(inputs: OrientedMatches, config: DepthConfig, folders: DepthFolders, work: Work) -> EstimatedDepths:
     """Epipolar transfer with error propagation, then a check of each depth in further photos."""
     adjusted = _list_adjusted_frames(inputs)
     readable = _select_readable(inputs.flight, adjusted, work)
-    plan = _plan_transfer(inputs, options, readable, work.cache)
+    plan = _plan_transfer(inputs, config, readable, work.cache)
 
     files = parquet_files(inputs.matches)
     common_scale, usual_depth = survey_depths(plan, files)
@@ -112,12 +98,12 @@ def transfer_depths(
 
     run = partial(work.map_each, label="shards")
     counts = count_rows(folders.depths, ("pair_id", "method", "reason"), run)
-    n_kept, rejected = _sum_counts(counts, options.methods[0])
+    n_kept, rejected = _sum_counts(counts, config.methods[0])
     if not n_kept:
         raise explain_no_depths(rejected, usual_depth, plan.limits, is_adjusted=plan.cross_checked)
     usual_m = _find_usual_range(plan)
     far = find_far_depths(folders.depths, plan.flight.cameras, usual_m, run) if plan.search else FarDepths()
-    facts = _measure_coverage(inputs, folders.depths, options.methods[0], far, counts, run) | _measure_range(
+    facts = _measure_coverage(inputs, folders.depths, config.methods[0], far, counts, run) | _measure_range(
         far, usual_m
     )
     return EstimatedDepths(
@@ -148,23 +134,21 @@ def _find_readable(cache: Path, images: Sequence[ImageFile]) -> list[bool]:
     return [ensure_working_copy(image, cache) for image in images]
 
 
-def _plan_transfer(
-    inputs: OrientedMatches, options: TransferOptions, readable: Sequence[str], cache: Path
-) -> DepthInputs:
+def _plan_transfer(inputs: OrientedMatches, config: DepthConfig, readable: Sequence[str], cache: Path) -> DepthInputs:
     pairs = inputs.relative_poses
     errors_px = dict(zip(numpy_column(pairs, "pair_id"), numpy_column(pairs, "median_after_px"), strict=True))
-    range_m = require(inputs.paired.distances).farthest_m if options.max_range_m == "auto" else options.max_range_m
-    range_factors = (inputs.paired.range_factors if options.max_range_m == "auto" else None) or {}
+    range_m = require(inputs.paired.distances).farthest_m if config.max_range_m == "auto" else config.max_range_m
+    range_factors = (inputs.paired.range_factors if config.max_range_m == "auto" else None) or {}
     search = None
     if FLIGHT in numpy_column(pairs, "mode"):
         search = replace(_plan_search(inputs, readable, range_m, cache), range_factors=range_factors)
-        if options.max_range_m == "auto":
+        if config.max_range_m == "auto":
             range_m *= search.options.far_reach
     return DepthInputs(
-        methods=options.methods,
-        view=VirtualView(options.virtual_view),
-        virtual_baseline_m=options.virtual_baseline_m,
-        limits=DepthLimits(options.max_relative_sigma, range_m, options.max_miss_sigmas),
+        methods=config.methods,
+        view=VirtualView(config.virtual_view),
+        virtual_baseline_m=config.virtual_baseline_m,
+        limits=DepthLimits(config.max_relative_sigma, range_m, config.max_miss_sigmas),
         flight=inputs.flight,
         lenses=inputs.flight.lenses(),
         poses=relative_poses_from_table(pairs),

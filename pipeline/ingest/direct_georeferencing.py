@@ -32,7 +32,8 @@ from epitransfer.pipeline.ingest.georeferencing.photo_poses import (
 from epitransfer.pipeline.ingest.model_placing import check_placing_files
 from epitransfer.pipeline.ingest.orientation.fixed_content import find_fixed_patterns
 from epitransfer.pipeline.ingest.orientation.timing.clock import match_successive_photos
-from epitransfer.pipeline.ingest.recordings import IngestFolders, IngestInputs, IngestOptions, Recordings
+from epitransfer.pipeline.ingest.recordings import IngestFolders, IngestInputs, Recordings
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.images.image_files import ImageFolders
 from epitransfer.pipeline.inputs.images.masks import MaskedPhoto, add_masks
 from epitransfer.pipeline.inputs.readers.files import as_list, find_masks
@@ -46,7 +47,7 @@ class IngestJob:
     """What all steps of `ingest` work on."""
 
     inputs: IngestInputs
-    options: IngestOptions
+    config: IngestConfig
     folders: IngestFolders
     work: Work
     recordings: Recordings
@@ -54,7 +55,7 @@ class IngestJob:
     @property
     def placed_sources(self) -> Sequence[LogSource]:
         """Those in the frame of the map."""
-        return self.recordings.sources if self.options.use_positions else []
+        return self.recordings.sources if self.config.use_positions else []
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +75,7 @@ class GeoreferencedFlight:
 def georeference_flight(job: IngestJob, band: Band | None = None) -> GeoreferencedFlight:
     """With the photos of the best lens of a rig, or of this one."""
     photos, other_bands = select_photos(job.recordings.photos, band)
-    marks = assign_marks(photos, job.recordings.marks, job.options.stated_offset_s or 0.0)
+    marks = assign_marks(photos, job.recordings.marks, job.config.stated_offset_s or 0.0)
     georeferenced = _match_clocks(job, photos, marks)
     located = _locate(job, georeferenced.records, marks)
     facts = _collect_facts(job, georeferenced, located)
@@ -85,7 +86,7 @@ def georeference_flight(job: IngestJob, band: Band | None = None) -> Georeferenc
 
 def _match_clocks(job: IngestJob, photos: Sequence[PhotoRecord], marks: MarkAssignment) -> GeoreferencedPhotos:
     """Gives the photos the poses of their tags and logs. They are only matched if their times need that."""
-    options = job.options
+    config = job.config
     images = job.recordings.images
     records = drop_unmeasured_attitudes([*photos, *(record for record, _ in images)])
     matches: PhotoMatches = {}
@@ -94,35 +95,35 @@ def _match_clocks(job: IngestJob, photos: Sequence[PhotoRecord], marks: MarkAssi
             records=records,
             logs=job.recordings.logs,
             stamps={record.location: stamp for record, stamp in images},
-            clock_offset_s=options.stated_offset_s,
+            clock_offset_s=config.stated_offset_s,
             marks=marks.mark_by_photo,
-            positions_of=options.positions_of,
+            positions_of=config.positions_of,
             matches=matches,
-            sortie_rule=options.sorties,
+            sortie_rule=config.sorties,
         )
         if not placed.unmatched:
             break
         wanted = {list_locations(group): group for group in placed.unmatched}
-        found = {key: match_successive_photos(job.work, group, options.orientation) for key, group in wanted.items()}
+        found = {key: match_successive_photos(job.work, group, job.inputs.rules) for key, group in wanted.items()}
         matches = {**matches, **found}
-    if options.use_positions:
+    if config.use_positions:
         return placed
     return replace(placed, by_location={record.location: record.without_position() for record in placed.records})
 
 
 def _locate(job: IngestJob, records: Sequence[PhotoRecord], marks: MarkAssignment) -> LocatedPhotos:
-    options = job.options
+    config = job.config
     refuse_lists_without_heights(records)
     return locate_photos(
         admit_without_attitude(records),
         marks,
         root=job.inputs.photo_root,
-        height_datum=options.height_datum,
-        geoid=options.geoid,
-        clock_offset_s=options.stated_offset_s or 0.0,
-        local_sigmas=local_sigmas(options.pose_sigma_m, options.pose_sigma_deg),
-        position_datum=options.position_datum,
-        position_epoch=options.position_epoch,
+        height_datum=config.height_datum,
+        geoid=config.geoid,
+        clock_offset_s=config.stated_offset_s or 0.0,
+        local_sigmas=local_sigmas(config.pose_sigma_m, config.pose_sigma_deg),
+        position_datum=config.position_datum,
+        position_epoch=config.position_epoch,
     )
 
 
@@ -159,7 +160,7 @@ def _mask_photos(job: IngestJob, flight: LoggedFlight) -> tuple[LoggedFlight, li
     inputs = job.inputs
     folder = job.folders.images
     flight = _find_images(job, flight, {})
-    patterns, fixed_notes = find_fixed_patterns(job.work, flight, folder, job.options.orientation)
+    patterns, fixed_notes = find_fixed_patterns(job.work, flight, folder, job.inputs.rules)
     flight = _find_images(job, flight, patterns)
     photos = {}
     for frame in flight.frames:
@@ -168,7 +169,7 @@ def _mask_photos(job: IngestJob, flight: LoggedFlight) -> tuple[LoggedFlight, li
             size = camera.width, camera.height
             photos[frame.frame_id] = MaskedPhoto(flight.images[frame.frame_id], size, frame.tags.orientation)
     paths = {frame.frame_id: frame.image for frame in flight.frames}
-    masks = find_masks(inputs.photo_files, inputs.masks, as_list(inputs.photos))
+    masks = find_masks(inputs.photo_files, job.config.masks, as_list(job.config.photos))
     patterns, mask_notes = add_masks(job.work, paths, photos, masks, inputs.photo_root, folder)
     return _find_images(job, flight, patterns), [*fixed_notes, *mask_notes]
 

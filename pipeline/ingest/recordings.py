@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Literal
 
 from epitransfer.pipeline.core.errors import EpiTransferError
 from epitransfer.pipeline.core.facts import IngestFacts
@@ -15,17 +14,15 @@ from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.bag_rigs import Images, check_lenses, check_up_axes
 from epitransfer.pipeline.ingest.georeferencing.exposure_marks import MarkFile
 from epitransfer.pipeline.ingest.georeferencing.ingest import read_all_lenses, read_exposure_marks
-from epitransfer.pipeline.ingest.georeferencing.lever_arms import PositionsOf
 from epitransfer.pipeline.ingest.georeferencing.log_sources import LogSource, read_sources
 from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams, Mount, select_streams
 from epitransfer.pipeline.ingest.georeferencing.photo_sets import select_best_bands
-from epitransfer.pipeline.ingest.georeferencing.position_sources import Preference
 from epitransfer.pipeline.ingest.georeferencing.rig import RigSettings
-from epitransfer.pipeline.ingest.georeferencing.sorties import SortieRule
 from epitransfer.pipeline.ingest.georeferencing.stream_extraction import extract_stream_images, find_calibration
 from epitransfer.pipeline.ingest.model_placing import KnownSite
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
 from epitransfer.pipeline.ingest.orientation.timing.video_timing import align_videos
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.radiometry.panels import find_panels
 from epitransfer.pipeline.inputs.readers.files import as_list, find_logs, find_videos, read_source
 from epitransfer.pipeline.inputs.readers.log_formats import read_log
@@ -33,58 +30,17 @@ from epitransfer.pipeline.inputs.readers.photos.calibration_files import parse_k
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration, read_calibration
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
 
-_Names = str | tuple[str, ...] | None
-
 
 @dataclass(frozen=True, slots=True)
 class IngestInputs:
-    """The files of a flight. `_Names` are files, folders, globs or URLs."""
+    """The photos that the settings name, and what else is known of the flight."""
 
     photo_root: str = ""  # frames are named by their path from here
     photo_files: Sequence[str] = ()
     panel_files: Sequence[str] = ()  # photos of a reflectance panel
-    photos: _Names = None  # where masks are sought, beside `masks`
-    masks: _Names = None
-    logs: _Names = None
-    bags: _Names = None
-    videos: _Names = None
-    camera: str | None = None  # a calibration
     site: KnownSite = field(default_factory=KnownSite)
     check_place: Callable[[IngestFacts], None] = lambda _: None  # may stop the step before its long part
-
-
-@dataclass(frozen=True, slots=True)
-class IngestOptions:
-    """The settings of `[ingest]`."""
-
-    mount: Mount = field(default_factory=Mount)
-    lidar_mount: Mount | None = None
-    lidar_clock_offset_s: float = 0.0
-    clock_offset_s: float | Literal["auto"] = "auto"
-    frame_spacing_m: float | Literal["auto"] = "auto"
-    use_positions: bool = True
-    position_source: Preference = "auto"
-    positions_of: PositionsOf = "auto"
-    pose_topic: str | None = None
-    image_topic: str | None = None
-    lidar_topic: str | None = None
-    depth_topic: str | None = None
-    up_axis: str = "auto"
-    pose_sigma_m: float = 0.01
-    pose_sigma_deg: float = 0.3
-    height_datum: str = "auto"
-    positions_crs: str | None = None
-    position_datum: str = "auto"
-    position_epoch: float | None = None
-    geoid: float | str | None = None
-    panel_reflectance: float | dict[str, float] | None = None
-    orientation: OrientationOptions = ALL_RULES
-    sorties: SortieRule = "auto"
-
-    @property
-    def stated_offset_s(self) -> float | None:
-        """That of the camera's clock; None if it is to be estimated."""
-        return None if self.clock_offset_s == "auto" else float(self.clock_offset_s)
+    rules: OrientationOptions = ALL_RULES
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,17 +74,17 @@ class Recordings:
         return [source.streams for source in self.sources]
 
 
-def read_recordings(inputs: IngestInputs, options: IngestOptions, folders: IngestFolders, work: Work) -> Recordings:
+def read_recordings(inputs: IngestInputs, config: IngestConfig, folders: IngestFolders, work: Work) -> Recordings:
     """Reads the logs, takes the key frames out of bags and videos, and reads the tags of the photos."""
     folders.images.mkdir(parents=True, exist_ok=True)
     folders.sweeps.mkdir(parents=True, exist_ok=True)
     skipped_logs: list[EpiTransferError] = []
-    sources = align_videos(work, _read_logs(inputs, options, skipped_logs, work), options.orientation)
+    sources = align_videos(work, _read_logs(config, skipped_logs, work), inputs.rules)
     topic = next((source.images.stream for source in sources if source.rig and source.images), "")
-    calibration = read_calibration(inputs.camera, topic) if inputs.camera else None
-    sources, images = _extract_images(sources, calibration, options, folders, work)
+    calibration = read_calibration(config.camera, topic) if config.camera else None
+    sources, images = _extract_images(sources, calibration, config, folders, work)
     logged_lenses = [find_calibration(source.streams.log, "") for source in sources if not source.images]
-    photos, facts = _read_photos(inputs, options, calibration or next(filter(None, logged_lenses), None), work)
+    photos, facts = _read_photos(inputs, config, calibration or next(filter(None, logged_lenses), None), work)
     if skipped_logs and not _has_positions(photos, sources):
         raise skipped_logs[0]
     marks, mark_problems = read_exposure_marks(inputs.photo_files)
@@ -143,56 +99,54 @@ def read_recordings(inputs: IngestInputs, options: IngestOptions, folders: Inges
     )
 
 
-def _read_logs(
-    inputs: IngestInputs, options: IngestOptions, skipped: list[EpiTransferError], work: Work
-) -> list[LogSource]:
-    logs = find_logs(inputs.logs)
-    bags = find_logs(inputs.bags)
-    videos = find_videos(inputs.videos)
+def _read_logs(config: IngestConfig, skipped: list[EpiTransferError], work: Work) -> list[LogSource]:
+    logs = find_logs(config.logs)
+    bags = find_logs(config.bags)
+    videos = find_videos(config.videos)
     # A problem is an error for a log that is listed itself, and a warning for one found in a folder.
-    named = frozenset([*as_list(inputs.logs), *as_list(inputs.bags)])
+    named = frozenset([*as_list(config.logs), *as_list(config.bags)])
     select = partial(
         select_streams,
-        pose_topic=options.pose_topic,
-        mount=options.mount,
-        y_up=options.up_axis == "y",
-        position_source=options.position_source,
+        pose_topic=config.pose_topic,
+        mount=Mount.of(config.mount),
+        y_up=config.up_axis == "y",
+        position_source=config.position_source,
     )
     reader = partial(
         read_log,
-        positions_crs=options.positions_crs,
-        position_datum=options.position_datum,
-        position_epoch=options.position_epoch,
+        positions_crs=config.positions_crs,
+        position_datum=config.position_datum,
+        position_epoch=config.position_epoch,
     )
     rig = RigSettings(
-        lidar_topic=options.lidar_topic,
-        depth_topic=options.depth_topic,
-        mount=options.mount,
-        up_axis=None if options.up_axis == "auto" else options.up_axis,
-        height_datum=None if options.height_datum == "auto" else options.height_datum,
+        lidar_topic=config.lidar_topic,
+        depth_topic=config.depth_topic,
+        mount=Mount.of(config.mount),
+        up_axis=None if config.up_axis == "auto" else config.up_axis,
+        height_datum=None if config.height_datum == "auto" else config.height_datum,
         # Beside other logs, the offset is that of the whole bag to them.
-        delay_s=None if {*logs} - {*bags} else options.stated_offset_s,
-        camera_file=inputs.camera,
+        delay_s=None if {*logs} - {*bags} else config.stated_offset_s,
+        camera_file=config.camera,
     )
-    if inputs.camera and bags:
+    if config.camera and bags:
         rig = replace(
-            rig, kalibr=parse_kalibr_cameras(read_source(inputs.camera, CALIBRATION_BYTES.most + 1), inputs.camera)
+            rig, kalibr=parse_kalibr_cameras(read_source(config.camera, CALIBRATION_BYTES.most + 1), config.camera)
         )
     return read_sources(
-        work, logs, bags, videos, named, select, options.pose_topic, options.image_topic, reader, rig, skipped
+        work, logs, bags, videos, named, select, config.pose_topic, config.image_topic, reader, rig, skipped
     )
 
 
 def _extract_images(
     sources: Sequence[LogSource],
     calibration: CameraCalibration | None,
-    options: IngestOptions,
+    config: IngestConfig,
     folders: IngestFolders,
     work: Work,
 ) -> tuple[list[LogSource], Images]:
     """The images of bags and videos, and the sources with the lens and the up axis that these show."""
-    spacing_m = None if options.frame_spacing_m == "auto" else float(options.frame_spacing_m)
-    offset_s = options.stated_offset_s or 0.0
+    spacing_m = None if config.frame_spacing_m == "auto" else float(config.frame_spacing_m)
+    offset_s = config.stated_offset_s or 0.0
     extracted = extract_stream_images(
         work, folders.images, sources, calibration, spacing_m, offset_s, folders.depth_images
     )
@@ -201,12 +155,12 @@ def _extract_images(
 
 
 def _read_photos(
-    inputs: IngestInputs, options: IngestOptions, calibration: CameraCalibration | None, work: Work
+    inputs: IngestInputs, config: IngestConfig, calibration: CameraCalibration | None, work: Work
 ) -> tuple[list[PhotoRecord], IngestFacts]:
     """The photos of all lenses, without those of a reflectance panel; and what these show."""
     records = read_all_lenses(work, list(dict.fromkeys([*inputs.photo_files, *inputs.panel_files])), calibration)
     exposures = [(record, *record.other_lenses) for record in select_best_bands(records)[0]]
-    left_out, panels = find_panels(work, exposures, inputs.panel_files, options.panel_reflectance)
+    left_out, panels = find_panels(work, exposures, inputs.panel_files, config.panel_reflectance)
     facts = IngestFacts(panels=panels) if panels else IngestFacts()
     return [record for record in records if record.location not in left_out], facts
 

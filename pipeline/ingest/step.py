@@ -26,6 +26,7 @@ from epitransfer.pipeline.ingest.georeferencing.ingest_tables import (
     tabulate_log,
 )
 from epitransfer.pipeline.ingest.georeferencing.located_photos import admit_without_attitude
+from epitransfer.pipeline.ingest.georeferencing.log_streams import Mount
 from epitransfer.pipeline.ingest.georeferencing.photo_poses import GeoreferencedPhotos
 from epitransfer.pipeline.ingest.model_placing import (
     AbsoluteOrientation,
@@ -52,16 +53,11 @@ from epitransfer.pipeline.ingest.orientation.lens_revision import (
 from epitransfer.pipeline.ingest.orientation.log_checks import check_positions, check_positions_used
 from epitransfer.pipeline.ingest.orientation.oriented_tables import OrientedTables, tabulate_orientation
 from epitransfer.pipeline.ingest.orientation.stated_mount import check_mount
-from epitransfer.pipeline.ingest.recordings import (
-    IngestFolders,
-    IngestInputs,
-    IngestOptions,
-    Recordings,
-    read_recordings,
-)
+from epitransfer.pipeline.ingest.recordings import IngestFolders, IngestInputs, Recordings, read_recordings
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.readers.files import find_logs
 
-__all__ = ["IngestFolders", "IngestInputs", "IngestOptions", "IngestedFlight", "KnownSite", "ingest_flight"]
+__all__ = ["IngestFolders", "IngestInputs", "IngestedFlight", "KnownSite", "ingest_flight"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,10 +73,10 @@ class IngestedFlight:
     facts: IngestFacts
 
 
-def ingest_flight(inputs: IngestInputs, options: IngestOptions, folders: IngestFolders, work: Work) -> IngestedFlight:
+def ingest_flight(inputs: IngestInputs, config: IngestConfig, folders: IngestFolders, work: Work) -> IngestedFlight:
     """Direct georeferencing, initial orientation, absolute orientation, and the check of the log."""
-    recordings = read_recordings(inputs, options, folders, work)
-    log = georeference_flight(IngestJob(inputs, options, folders, work, recordings))
+    recordings = read_recordings(inputs, config, folders, work)
+    log = georeference_flight(IngestJob(inputs, config, folders, work, recordings))
     model = _reconstruct(log)
     log, model = _try_spare_band(log, model)
     log, model = _correct_mount(log, model)
@@ -96,9 +92,9 @@ def ingest_flight(inputs: IngestInputs, options: IngestOptions, folders: IngestF
 def _reconstruct(log: GeoreferencedFlight) -> OrientedFlight:
     """Poses and lenses from the photos. Raises an error if the positions are those of other photos."""
     job = log.job
-    model = reconstruct(job.work, log.flight, job.options.orientation)
+    model = reconstruct(job.work, log.flight, job.inputs.rules)
     for _ in range(LENS_ROUNDS):
-        scale = read_known_scale(job.inputs.site, model, log.facts, job.options.geoid)
+        scale = read_known_scale(job.inputs.site, model, log.facts, job.config.geoid)
         model = revise_lenses(model, scale)
     model = replace(model, log=widen_focal_sigmas(model.log, model.lens_changes))
     check_positions(model.found, model.log.position_source, model.options)
@@ -128,7 +124,7 @@ def _rate(model: OrientedFlight, n_exposures: int) -> float:
 def _correct_mount(log: GeoreferencedFlight, model: OrientedFlight) -> tuple[GeoreferencedFlight, OrientedFlight]:
     """If the photos contradict the stated mount, they are oriented again without that error."""
     job = log.job
-    if not job.recordings.logs or not (check := check_mount(model, job.options.mount)):
+    if not job.recordings.logs or not (check := check_mount(model, Mount.of(job.config.mount))):
         return log, model
     if check.n_wrong:
         job.work.warn(check.describe())
@@ -166,7 +162,7 @@ def _orient_absolutely(model: OrientedFlight, log: GeoreferencedFlight) -> Absol
     """None if positions hold the model, or if there is no survey."""
     if not model.found.loose:
         return None
-    return fit_to_survey(log.job.inputs.site, FreeModel.of(model, log.facts), log.job.options.geoid)
+    return fit_to_survey(log.job.inputs.site, FreeModel.of(model, log.facts), log.job.config.geoid)
 
 
 def _tabulate(
@@ -198,17 +194,18 @@ def _tabulate_log(log: GeoreferencedFlight) -> IngestTables:
     job = log.job
     root = job.inputs.photo_root
     placed = log.georeferenced
-    as_read = list(placed.as_read.values()) if job.options.use_positions else ()
+    as_read = list(placed.as_read.values()) if job.config.use_positions else ()
     logged = select_logged_records(admit_without_attitude(placed.records), as_read)
     clocks = [*(clock_row(streams, root) for streams in job.recordings.logs), *placed.clocks]
-    return tabulate_log(log.located, logged, job.recordings.marks, root, job.options.stated_offset_s or 0.0, clocks)
+    return tabulate_log(log.located, logged, job.recordings.marks, root, job.config.stated_offset_s or 0.0, clocks)
 
 
 def _record_rigs(log: GeoreferencedFlight, changes: LogChanges) -> IngestFacts:
     """What the adjustment and the score need to know of the sensors of bags."""
     job = log.job
-    bags = find_logs(job.inputs.bags)
-    lidar = SweepSettings(bags, job.folders.sweeps, job.options.lidar_mount, job.options.lidar_clock_offset_s)
+    bags = find_logs(job.config.bags)
+    mount = Mount.of(job.config.lidar_mount) if job.config.lidar_mount else None
+    lidar = SweepSettings(bags, job.folders.sweeps, mount, job.config.lidar_clock_offset_s)
     images = job.recordings.images
     sweeps = write_sweep_plans(job.work, job.placed_sources, images, changes.frames, log.flight.origin, lidar)
     return keep_rigs(job.recordings.sources) | sweeps

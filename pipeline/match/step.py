@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from statistics import median_low
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 import cv2
 import pyarrow as pa
@@ -30,6 +30,7 @@ from epitransfer.pipeline.match.matching_size import choose_matching_sizes
 from epitransfer.pipeline.match.networks.weights import find_matcher_weights
 from epitransfer.pipeline.match.pair_matchers import FEATURE_SHARD, SIFT, TRACK, BandMatcher, PairMatcher, TrackMatcher
 from epitransfer.pipeline.match.pair_matching import matches_table
+from epitransfer.pipeline.match.settings import MatchConfig
 from epitransfer.pipeline.pair.pairing import round_coarsely
 
 if TYPE_CHECKING:
@@ -45,25 +46,8 @@ class MatchInputs:
     ingested: IngestFacts
     paired: PairFacts
     overlaps: Mapping[tuple[str, str], int] = field(default_factory=dict)  # tie points by ref and src
-    earlier_matches: Sequence[Path] = ()  # their pairs are copied, if photos, poses, options and `version` are the same
+    earlier_matches: Sequence[Path] = ()  # their pairs are copied, if photos, poses, config and `version` are the same
     version: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class MatchOptions:
-    """The settings of `[match]`."""
-
-    matcher: str = "track"
-    spacing_px: float = 24.0
-    max_image_px: int = 1600
-    max_features: int | None = None
-    subpixel: bool = True
-    weights: str | tuple[str, ...] | None = None
-    device: str = "auto"
-    band_sigmas: float = 4.0
-    nearest_m: float | Literal["auto"] = "auto"
-    sigma_px: float = 0.5
-    consensus_px: float = 1.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,13 +64,13 @@ class MatchedPairs:
     facts: MatchFacts
 
 
-def match_pairs(inputs: MatchInputs, options: MatchOptions, folder: Path, work: Work) -> MatchedPairs:
+def match_pairs(inputs: MatchInputs, config: MatchConfig, folder: Path, work: Work) -> MatchedPairs:
     """Guided matching along the epipolar lines, with a geometric verification. Writes `matches` into the folder."""
     pairs = _predict_epipolar_geometry(inputs)
-    tracker, band = _build_matchers(inputs.paired, options, work.cache)
-    method = _digest_method(inputs.version, options, tracker, band)
+    tracker, band = _build_matchers(inputs.paired, config, work.cache)
+    method = _digest_method(inputs.version, config, tracker, band)
     matcher: PairMatcher = band
-    if options.matcher == TRACK:
+    if config.matcher == TRACK:
         matcher = TrackMatcher(tracker, band, work.cache)
         pairs = choose_matching_sizes(work, tracker, pairs, method)
 
@@ -95,14 +79,14 @@ def match_pairs(inputs: MatchInputs, options: MatchOptions, folder: Path, work: 
     new = [pair for pair, key in keyed if key not in earlier.locations]
     # On a GPU, several processes would only wait for each other.
     here = band.options.device != "cpu"
-    if options.matcher not in (TRACK, *DENSE_MATCHERS):
+    if config.matcher not in (TRACK, *DENSE_MATCHERS):
         _extract_features(band, new, work, here=here)
     search = partial(_match_shard, matcher, earlier)
     map_to_dataset(
         work, folder, "matches", search, keyed, shard=matcher.shard_size(len(pairs)), label="pairs", here=here
     )
 
-    matched = _count_matches(folder, pairs, len(new), band, options)
+    matched = _count_matches(folder, pairs, len(new), band, config)
     if not matched.n_inliers:
         raise _explain_no_inliers(matched, inputs.ingested)
     return matched
@@ -119,37 +103,37 @@ def _predict_epipolar_geometry(inputs: MatchInputs) -> list[GuidedPair]:
     return guide_pairs(inputs.flight, places, ground_m, inputs.overlaps)
 
 
-def _build_matchers(paired: PairFacts, options: MatchOptions, cache: Path) -> tuple[Tracker, BandMatcher]:
+def _build_matchers(paired: PairFacts, config: MatchConfig, cache: Path) -> tuple[Tracker, BandMatcher]:
     """The tracker of corners, and the matcher that searches the epipolar band."""
     from epitransfer.pipeline.match.tracker import Tracker  # noqa: PLC0415 - numba is slow to import
 
     distances = require(paired.distances)
     scene_m = require(distances.scene_m)
     tracker = Tracker(
-        max_image_px=options.max_image_px,
-        spacing_px=options.spacing_px,
-        full_size=options.subpixel,
-        band_sigmas=options.band_sigmas,
+        max_image_px=config.max_image_px,
+        spacing_px=config.spacing_px,
+        full_size=config.subpixel,
+        band_sigmas=config.band_sigmas,
         scene_m=round_coarsely(scene_m, scene_m),
         ground_m=None if paired.ground_height_m is None else 0.0,
     )
-    nearest_m = distances.nearest_m if options.nearest_m == "auto" else float(options.nearest_m)
-    tolerance = EpipolarTolerance(options.band_sigmas, options.sigma_px, nearest_m)
-    limits = SearchLimits(tolerance, options.consensus_px, options.max_image_px)
-    weights = find_matcher_weights(options.matcher, options.weights)
-    device = choose_matcher_device(options.matcher, options.device)
+    nearest_m = distances.nearest_m if config.nearest_m == "auto" else float(config.nearest_m)
+    tolerance = EpipolarTolerance(config.band_sigmas, config.sigma_px, nearest_m)
+    limits = SearchLimits(tolerance, config.consensus_px, config.max_image_px)
+    weights = find_matcher_weights(config.matcher, config.weights)
+    device = choose_matcher_device(config.matcher, config.device)
     # The tracker leaves difficult pairs to SIFT.
-    name = SIFT if options.matcher == TRACK else options.matcher
-    features = MatcherOptions(name, options.max_image_px, options.max_features, weights, device)
-    return tracker, BandMatcher(features, limits, options.subpixel, cache)
+    name = SIFT if config.matcher == TRACK else config.matcher
+    features = MatcherOptions(name, config.max_image_px, config.max_features, weights, device)
+    return tracker, BandMatcher(features, limits, config.subpixel, cache)
 
 
-def _digest_method(step_version: int, options: MatchOptions, tracker: Tracker, band: BandMatcher) -> str:
+def _digest_method(step_version: int, config: MatchConfig, tracker: Tracker, band: BandMatcher) -> str:
     """Of all that changes the matches of any pair."""
     weights = [file.sha256 for file in band.options.weights]
     libraries = [cv2.__version__, version("numba"), version("torch") if weights else ""]
     # Weights count by their content, because their file may move.
-    settings = {name: value for name, value in asdict(options).items() if name != "weights"}
+    settings = config.model_dump(exclude={"weights", "max_failed_share"})
     scene = [tracker.scene_m, tracker.ground_m, band.limits.band.nearest_m]
     return digest_json([step_version, libraries, settings, weights, band.options.device, *scene])
 
@@ -176,7 +160,7 @@ def _match_shard(matcher: PairMatcher, earlier: EarlierMatches, keyed: Sequence[
 
 
 def _count_matches(
-    folder: Path, pairs: Sequence[GuidedPair], n_new: int, band: BandMatcher, options: MatchOptions
+    folder: Path, pairs: Sequence[GuidedPair], n_new: int, band: BandMatcher, config: MatchConfig
 ) -> MatchedPairs:
     counts = count_rows(folder, ("pair_id", "matcher", "inlier"))
     with_inliers = {pair_id for pair_id, _, is_inlier in counts if is_inlier}
@@ -192,8 +176,8 @@ def _count_matches(
         facts=MatchFacts(
             device=band.options.device,
             weights=[file.sha256 for file in band.options.weights],
-            pairs_by_sift=len(by_sift) if options.matcher == TRACK else 0,
-            matching_px=options.max_image_px >> median_low(pair.halvings for pair in pairs),
+            pairs_by_sift=len(by_sift) if config.matcher == TRACK else 0,
+            matching_px=config.max_image_px >> median_low(pair.halvings for pair in pairs),
         ),
     )
 

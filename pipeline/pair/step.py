@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Literal
 
 import numpy as np
 import pyarrow as pa
@@ -41,6 +40,7 @@ from epitransfer.pipeline.pair.scene_extent import (
     find_scene,
     pairing_frames,
 )
+from epitransfer.pipeline.pair.settings import PairConfig
 
 _FORWARD = "the camera moves towards the scene"
 # The limits suit frames that are up to this factor nearer or farther than most. So hills change no pair of a survey.
@@ -58,20 +58,6 @@ class PairInputs:
 
 
 @dataclass(frozen=True, slots=True)
-class PairOptions:
-    """The settings of `[pair]`."""
-
-    baseline_m: tuple[float, float] | Literal["auto"] = "auto"
-    max_view_angle_deg: float = 45.0
-    min_overlap: float = 0.4
-    roi: str | tuple[float, float, float, float] = "ground"
-    epipole_margin_px: float = 50.0
-    above_ground_m: float | Literal["auto"] = "auto"
-    max_range_m: float | Literal["auto"] = "auto"
-    consecutive: bool = False
-
-
-@dataclass(frozen=True, slots=True)
 class ChosenPairs:
     """The selected pairs, and the rejected candidates."""
 
@@ -81,24 +67,24 @@ class ChosenPairs:
     facts: PairFacts
 
 
-def choose_pairs(inputs: PairInputs, options: PairOptions, run: Map = map) -> ChosenPairs:
+def choose_pairs(inputs: PairInputs, config: PairConfig, run: Map = map) -> ChosenPairs:
     """View selection by baseline, viewing angle, overlap and epipole."""
     usable = order_usable_frames(inputs.frames)
-    above_ground_m = None if options.above_ground_m == "auto" else float(options.above_ground_m)
+    above_ground_m = None if config.above_ground_m == "auto" else float(config.above_ground_m)
     scene = find_scene(usable, inputs.flight, inputs.scene, above_ground_m)
     distances = _scale_distances(inputs.flight, scene)
     views = pairing_frames(inputs.flight, scene, run)
-    scales = _scale_frames(inputs.flight, scene, options)
+    scales = _scale_frames(inputs.flight, scene, config)
     range_factors = _scale_ranges(inputs.flight, distances, scales)
-    rules = _set_limits(inputs.flight, views, scene, distances, options)
+    rules = _set_limits(inputs.flight, views, scene, distances, config)
     rules = replace(
         rules,
-        baseline_factors=scales if options.baseline_m == "auto" else None,
-        range_factors=range_factors if options.max_range_m == "auto" else None,
+        baseline_factors=scales if config.baseline_m == "auto" else None,
+        range_factors=range_factors if config.max_range_m == "auto" else None,
     )
-    relaxed = _relax_limits(rules, options)
+    relaxed = _relax_limits(rules, config)
 
-    if options.consecutive:
+    if config.consecutive:
         candidates, is_forward = select_for_any_motion(views, rules, relaxed.epipole_margin_px)
         candidates = keep_consecutive_pairs(candidates)
         causes = _label_selected(candidates, _FORWARD)
@@ -109,7 +95,7 @@ def choose_pairs(inputs: PairInputs, options: PairOptions, run: Map = map) -> Ch
         candidates = keep_best_pairs(candidates, views.centre, nearer_m)
         candidates, causes = _connect_view_graph(candidates, inputs, views, relaxed)
         if causes:
-            candidates = pair_lone_frames(candidates, views, _widen_limits(rules, inputs.flight, views, options))
+            candidates = pair_lone_frames(candidates, views, _widen_limits(rules, inputs.flight, views, config))
             causes = _label_selected(candidates, "one of its photos has no other pair") | causes
     if not np.any(candidates.reason == ""):
         problems = inputs.frames.filter(pc.invert(inputs.frames["usable"]))["problem"].to_pylist()
@@ -141,9 +127,9 @@ def _scale_distances(flight: Flight, scene: SceneExtent) -> Distances:
     return Distances.of(cover_tie_points(usual, flight) if flight.first_poses and flight.tie_points else usual)
 
 
-def _scale_frames(flight: Flight, scene: SceneExtent, options: PairOptions) -> Floats:
+def _scale_frames(flight: Flight, scene: SceneExtent, config: PairConfig) -> Floats:
     """(n,) the factor of each frame's own distances. It is 1 for most, and for all if the user has set the height."""
-    if options.consecutive or options.above_ground_m != "auto":
+    if config.consecutive or config.above_ground_m != "auto":
         return np.ones(len(scene.above_ground_m))
     scales = find_own_scales(flight, scene)
     is_usual = (scales > 1.0 / _USUAL_SCALES) & (scales < _USUAL_SCALES)
@@ -163,43 +149,43 @@ def _scale_ranges(flight: Flight, distances: Distances, scales: Floats) -> Float
 
 
 def _set_limits(
-    flight: Flight, views: PairingFrames, scene: SceneExtent, distances: Distances, options: PairOptions
+    flight: Flight, views: PairingFrames, scene: SceneExtent, distances: Distances, config: PairConfig
 ) -> PairRules:
     rules = PairRules(
-        baseline_m=require(distances.baseline_m) if options.baseline_m == "auto" else options.baseline_m,
-        max_view_angle_rad=float(np.radians(options.max_view_angle_deg)),
-        min_overlap=options.min_overlap,
-        epipole_margin_px=options.epipole_margin_px,
-        region=options.roi,
-        max_range_m=distances.farthest_m if options.max_range_m == "auto" else options.max_range_m,
+        baseline_m=require(distances.baseline_m) if config.baseline_m == "auto" else config.baseline_m,
+        max_view_angle_rad=float(np.radians(config.max_view_angle_deg)),
+        min_overlap=config.min_overlap,
+        epipole_margin_px=config.epipole_margin_px,
+        region=config.roi,
+        max_range_m=distances.farthest_m if config.max_range_m == "auto" else config.max_range_m,
         scene_m=scene.distance_m,
     )
-    if options.baseline_m != "auto" or not views.cameras:
+    if config.baseline_m != "auto" or not views.cameras:
         return rules
     shortest_m = shortest_baseline(scene.distance_m, flight.logged_poses.values(), views.cameras[0].focal_px)
     return allow_short_baselines(views, rules, shortest_m)
 
 
-def _relax_limits(rules: PairRules, options: PairOptions) -> PairRules:
+def _relax_limits(rules: PairRules, config: PairConfig) -> PairRules:
     """For pairs that the flight cannot do without: only the limits that the user changed stay."""
-    default = PairOptions()
-    if options.baseline_m == "auto":
+    default = PairConfig()
+    if config.baseline_m == "auto":
         rules = replace(rules, baseline_m=(0.5 * rules.baseline_m[0], np.inf))
-    if options.max_view_angle_deg == default.max_view_angle_deg:
+    if config.max_view_angle_deg == default.max_view_angle_deg:
         rules = replace(rules, max_view_angle_rad=0.5 * np.pi)
-    if options.min_overlap == default.min_overlap:
+    if config.min_overlap == default.min_overlap:
         rules = replace(rules, min_overlap=0.0)
-    if (options.roi, options.epipole_margin_px) == (default.roi, default.epipole_margin_px):
+    if (config.roi, config.epipole_margin_px) == (default.roi, default.epipole_margin_px):
         rules = replace(rules, epipole_margin_px=-np.inf)
     return rules
 
 
-def _widen_limits(rules: PairRules, flight: Flight, views: PairingFrames, options: PairOptions) -> PairRules:
+def _widen_limits(rules: PairRules, flight: Flight, views: PairingFrames, config: PairConfig) -> PairRules:
     """For a photo without a pair: whatever a flight of only its neighbours might allow. The user's limits stay."""
-    wider = replace(rules, epipole_margin_px=_relax_limits(rules, options).epipole_margin_px)
-    if options.min_overlap == PairOptions().min_overlap:
+    wider = replace(rules, epipole_margin_px=_relax_limits(rules, config).epipole_margin_px)
+    if config.min_overlap == PairConfig().min_overlap:
         wider = replace(wider, min_overlap=rules.min_overlap / _USUAL_SCALES)
-    if options.baseline_m != "auto":
+    if config.baseline_m != "auto":
         return wider
     # As a share of the distance, the farthest frame can use the shortest baseline.
     scale = float(require(rules.baseline_factors).max())

@@ -29,6 +29,7 @@ from epitransfer.pipeline.refine.flight_tracks import FlightTracks
 from epitransfer.pipeline.refine.match_shards import MatchShard, PairRefiner
 from epitransfer.pipeline.refine.pair.refined_pair import FLIGHT, NONE, PAIR, RefinedFrame, RefinedPair
 from epitransfer.pipeline.refine.pair.relative_pose import best_frame_poses
+from epitransfer.pipeline.refine.settings import RefineConfig
 from epitransfer.pipeline.refine.survey import Survey, SurveyedFlight, SurveyFit, adjust_to_survey, compare_with_survey
 from epitransfer.pipeline.refine.tie_matches import TieMatches, build_tie_tracks, find_lost_ties
 
@@ -47,15 +48,7 @@ class RefineInputs:
     survey: Survey | Callable[[Callable[[], Flight]], Survey] = field(default_factory=Survey)
     further: Sequence[Observations] = ()  # of any other kind
     distance_m: float | None = None  # of the usual scene from the photos
-
-
-@dataclass(frozen=True, slots=True)
-class RefineOptions:
-    """The settings of `[refine]`."""
-
-    mode: str = "flight"
-    trajectory_scale_sigma: float = 0.01
-    adjustment: AdjustmentOptions = DEFAULT_OPTIONS
+    rules: AdjustmentOptions = DEFAULT_OPTIONS
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +65,7 @@ class LoggedMode:
     """Keeps the logged poses. The other modes replace some of its steps."""
 
     inputs: RefineInputs
-    options: RefineOptions
+    config: RefineConfig
     work: Work
     adjusts_flight: ClassVar[bool] = False
 
@@ -105,7 +98,7 @@ class _PairMode(LoggedMode):
     def plan_pairs(self, flight: RefinedFlight, shards: Sequence[MatchShard]) -> Iterator[PairRefiner]:
         lens_errors = {name: errors.main for name, errors in flight.lens_errors.items()}
         lenses = replace(self.inputs.log, lens_errors=lens_errors).lenses()
-        scale_sigma = _find_scale_sigma(self.options, self.inputs.ingested)
+        scale_sigma = _find_scale_sigma(self.config, self.inputs.ingested)
         return (PairRefiner(one, PAIR, None, select(lenses, one.log.logged_poses), scale_sigma) for one in shards)
 
     def place_frames(
@@ -131,7 +124,7 @@ class _FlightMode(LoggedMode):
             free,
             tie_tracks=joined.sample(MOST_POINTS, self.work.map_each) if survey.surface else (),
             sources=_name_sources(self.inputs.frames),
-            scale_sigma=_find_scale_sigma(self.options, self.inputs.ingested),
+            scale_sigma=_find_scale_sigma(self.config, self.inputs.ingested),
             tilt_sigma_rad=_tilt_sigma_rad(self.inputs.ingested.placement),
         )
         surveyed, facts = self._adjust_and_check_log(observed, survey)
@@ -143,7 +136,7 @@ class _FlightMode(LoggedMode):
         return (PairRefiner(shard, FLIGHT, flight.subset(shard.log.logged_poses), {}) for shard in shards)
 
     def _adjust(self, observed: AdjustmentInputs) -> RefinedFlight:
-        return adjust_flight(observed, self.options.adjustment, self.work.map_each, self.work.threads)
+        return adjust_flight(observed, self.inputs.rules, self.work.map_each, self.work.threads)
 
     def _track_wide_pairs(self, joined: FlightTracks) -> tuple[list[tuple[str, str]], list[TrackShard]]:
         """The pairs of the initial orientation that the matches lack, and the tracks through them."""
@@ -156,9 +149,7 @@ class _FlightMode(LoggedMode):
     def _adjust_and_check_log(self, observed: AdjustmentInputs, survey: Survey) -> tuple[SurveyedFlight, RefineFacts]:
         """Adjusts the flight, and does so again if it confirms logged values that the orientation has overruled."""
         placement = self.inputs.ingested.placement
-        adjust = partial(
-            adjust_to_survey, self._adjust, survey=survey, placement=placement, options=self.options.adjustment
-        )
+        adjust = partial(adjust_to_survey, self._adjust, survey=survey, placement=placement, options=self.inputs.rules)
         surveyed = adjust(observed)
         facts = RefineFacts()
         restored = restore_log(observed.log, self.inputs.overruled, surveyed.flight)
@@ -179,11 +170,11 @@ def _name_sources(frames: pa.Table) -> dict[str, str]:
     return dict(zip(frames["frame_id"].to_pylist(), sources.to_pylist(), strict=True))
 
 
-def _find_scale_sigma(options: RefineOptions, ingested: IngestFacts) -> float:
+def _find_scale_sigma(config: RefineConfig, ingested: IngestFacts) -> float:
     """The sigma of the scale of all prior positions, as a share; 0 if the adjustment knows it, or without a unit."""
     if ingested.placement:
         return ingested.placement.scale_sigma
-    return options.trajectory_scale_sigma if ingested.world == LOCAL_WORLD else 0.0
+    return config.trajectory_scale_sigma if ingested.world == LOCAL_WORLD else 0.0
 
 
 def _tilt_sigma_rad(placement: ModelPlacement | None) -> float:

@@ -19,13 +19,14 @@ from epitransfer.pipeline.refine.flight.refined_flight import RefinedFlight
 from epitransfer.pipeline.refine.flight_tracks import FlightTracks, estimate_shutter_errors
 from epitransfer.pipeline.refine.match_shards import PairRefiner, match_shards
 from epitransfer.pipeline.refine.pair.refined_pair import NONE, RefinedPair
-from epitransfer.pipeline.refine.refine_modes import MODES, RefineInputs, RefineOptions
+from epitransfer.pipeline.refine.refine_modes import MODES, RefineInputs
 from epitransfer.pipeline.refine.refined_poses import cameras_table, covariances_table, poses_table
 from epitransfer.pipeline.refine.refinement_summary import STATISTICS, measure_refinement
+from epitransfer.pipeline.refine.settings import RefineConfig
 from epitransfer.pipeline.refine.survey import Survey, SurveyFit
 from epitransfer.schemas import RELATIVE_POSES
 
-__all__ = ["RefineInputs", "RefineOptions", "RefineOutputs", "RefinedPoses", "Survey", "refine_poses"]
+__all__ = ["RefineInputs", "RefineOutputs", "RefinedPoses", "Survey", "refine_poses"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,11 +54,11 @@ class RefinedPoses:
         }
 
 
-def refine_poses(inputs: RefineInputs, options: RefineOptions, outputs: RefineOutputs, work: Work) -> RefinedPoses:
+def refine_poses(inputs: RefineInputs, config: RefineConfig, outputs: RefineOutputs, work: Work) -> RefinedPoses:
     """Track building, the orientation of the flight (by default a bundle adjustment), and that of each pair."""
-    if options.mode == NONE:
+    if config.mode == NONE:
         inputs = replace(inputs, log=_weigh_attitudes(inputs, work))
-    mode = MODES[options.mode](inputs, options, work)
+    mode = MODES[config.mode](inputs, config, work)
     shards = match_shards(inputs.log, parquet_files(inputs.matches))
     joined = FlightTracks.build(list(inputs.log.logged_poses), shards, work.scratch, work.map_each)
     if inputs.distance_m:

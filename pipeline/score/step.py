@@ -40,8 +40,9 @@ from epitransfer.pipeline.score.registration import (
     register_points,
 )
 from epitransfer.pipeline.score.scoring import ScoringJob, reference_metrics, run_metrics, score_run, share_behind
+from epitransfer.pipeline.score.settings import ScoreConfig
 
-__all__ = ["DeliveredMap", "DenseResults", "MapScore", "ScoreInputs", "ScoreOptions", "score_map"]
+__all__ = ["DeliveredMap", "DenseResults", "MapScore", "ScoreInputs", "score_map"]
 
 # Frames in one shard share the index of an aerial survey. Slow frames get small shards, so that progress is shown.
 _AERIAL_PER_SHARD = 64
@@ -81,17 +82,6 @@ class ScoreInputs:
 
 
 @dataclass(frozen=True, slots=True)
-class ScoreOptions:
-    """The settings of `[score]` that do not choose the reference."""
-
-    find_shift: bool = False
-    lidar_sigma_m: float | None = None
-    max_range_m: float | str = "auto"
-    correspondence: str = "sparse"
-    lidar_kind: str = "auto"
-
-
-@dataclass(frozen=True, slots=True)
 class MapScore:
     """The errors of a map."""
 
@@ -108,18 +98,18 @@ class _Alignment:
     facts: ScoreFacts
 
 
-def score_map(inputs: ScoreInputs, options: ScoreOptions, folder: Path, work: Work) -> MapScore:
+def score_map(inputs: ScoreInputs, config: ScoreConfig, folder: Path, work: Work) -> MapScore:
     """Register, compare and summarise. Writes the compared pixels into the folder."""
-    alignment = _register(inputs, options)
-    comparison = _compare(inputs, options, alignment.job, folder, work)
-    score = _summarise(inputs, options, alignment, comparison)
+    alignment = _register(inputs, config)
+    comparison = _compare(inputs, config, alignment.job, folder, work)
+    score = _summarise(inputs, config, alignment, comparison)
     if inputs.dense:
-        dense = _score_dense(inputs.dense, alignment.job, _size_shards(inputs, options), work)
+        dense = _score_dense(inputs.dense, alignment.job, _size_shards(inputs, config), work)
         score = replace(score, metrics={**score.metrics, "dense": dense})
     return score
 
 
-def _register(inputs: ScoreInputs, options: ScoreOptions) -> _Alignment:
+def _register(inputs: ScoreInputs, config: ScoreConfig) -> _Alignment:
     """Fits a similarity between points and reference, and gives both one zero of the heights."""
     reference = inputs.job.reference
     shift = inputs.job.shift
@@ -128,9 +118,9 @@ def _register(inputs: ScoreInputs, options: ScoreOptions) -> _Alignment:
         reference,
         inputs.tiles,
         inputs.views,
-        options.lidar_sigma_m,
+        config.lidar_sigma_m,
         inputs.job.held_out_block_m,
-        inputs.tied_kind if options.lidar_kind == "auto" else HeightModel(options.lidar_kind),
+        inputs.tied_kind if config.lidar_kind == "auto" else HeightModel(config.lidar_kind),
     )
     if inputs.rough_conversion:
         registered = replace(registered, errors=add_conversion_error(registered.errors, inputs.rough_conversion))
@@ -145,7 +135,7 @@ def _register(inputs: ScoreInputs, options: ScoreOptions) -> _Alignment:
         )
         facts |= join_heights(inputs.delivered, registered, reference, inputs.tiles, inputs.views, shift)
         reference = reference.raised(facts.height_removed_m)
-    if options.find_shift:
+    if config.find_shift:
         shift = registered.find_shift()
         shift = replace(shift, translation_m=shift.translation_m - (0.0, 0.0, facts.height_removed_m))
     job = _align_job(replace(inputs.job, reference=reference, shift=shift), registered, facts, inputs.views)
@@ -171,18 +161,18 @@ def _align_job(
     )
 
 
-def _compare(inputs: ScoreInputs, options: ScoreOptions, job: ScoringJob, folder: Path, work: Work) -> DepthComparison:
+def _compare(inputs: ScoreInputs, config: ScoreConfig, job: ScoringJob, folder: Path, work: Work) -> DepthComparison:
     """Projects the reference into each photo, and compares the depths of all methods on the same pixels."""
     folder.mkdir(parents=True, exist_ok=True)
-    comparison = DepthComparison.of(job, score_run(work, job, inputs.views, folder, _size_shards(inputs, options)))
+    comparison = DepthComparison.of(job, score_run(work, job, inputs.views, folder, _size_shards(inputs, config)))
     if not (comparison.n_scored or job.ground or job.registered):
         n_visible = sum(frame.n_visible for frame in comparison.at_control.frames)
-        raise _no_reference_error(options, job.reference, comparison.n_matches, n_visible)
+        raise _no_reference_error(config, job.reference, comparison.n_matches, n_visible)
     return comparison
 
 
-def _size_shards(inputs: ScoreInputs, options: ScoreOptions) -> int:
-    if inputs.job.baselines.names or options.correspondence == "dense":
+def _size_shards(inputs: ScoreInputs, config: ScoreConfig) -> int:
+    if inputs.job.baselines.names or config.correspondence == "dense":
         return _SLOW_PER_SHARD
     if inputs.tiles and inputs.tiles.from_above:
         return _AERIAL_PER_SHARD
@@ -190,7 +180,7 @@ def _size_shards(inputs: ScoreInputs, options: ScoreOptions) -> int:
 
 
 def _no_reference_error(
-    options: ScoreOptions, reference: LidarReference | DepthImages, n_matches: int, n_visible: int
+    config: ScoreConfig, reference: LidarReference | DepthImages, n_matches: int, n_visible: int
 ) -> EmptyResultError:
     hint = "check that the tiles cover the map, and check their coordinate system (score.lidar_crs)"
     if isinstance(reference, DepthImages):
@@ -200,22 +190,22 @@ def _no_reference_error(
         "no matched point has a reference depth to compare with",
         found=f"{n_matches:,} matched points; the photos see {n_visible:,} points of the reference",
         expected=f"reference points up to {reference.max_range_m:g} m from the camera (score.max_range_m)",
-        hint=hint if options.max_range_m == "auto" else f"--set score.max_range_m=auto; or {hint}",
+        hint=hint if config.max_range_m == "auto" else f"--set score.max_range_m=auto; or {hint}",
     )
 
 
 def _summarise(
-    inputs: ScoreInputs, options: ScoreOptions, alignment: _Alignment, comparison: DepthComparison
+    inputs: ScoreInputs, config: ScoreConfig, alignment: _Alignment, comparison: DepthComparison
 ) -> MapScore:
     job = alignment.job
     frames = comparison.at_control.frames
     along_rays = measure_depths(comparison, alignment.registered)
-    metrics = _list_metrics(inputs, options, alignment, comparison, along_rays)
-    lidar_sigma_m = options.lidar_sigma_m or USUAL_LIDAR_M
+    metrics = _list_metrics(inputs, config, alignment, comparison, along_rays)
+    lidar_sigma_m = config.lidar_sigma_m or USUAL_LIDAR_M
     # Without a common zero, the reference may lie out of sight.
     has_zero = bool(comparison.n_scored)
     facts = ScoreFacts(
-        correspondence=options.correspondence,
+        correspondence=config.correspondence,
         baselines={model.baseline: BaselineModel.of(model.provenance) for model in job.baselines.models} or None,
         matches=comparison.n_matches,
         matches_with_reference=comparison.n_scored,
@@ -238,7 +228,7 @@ def _summarise(
 
 def _list_metrics(
     inputs: ScoreInputs,
-    options: ScoreOptions,
+    config: ScoreConfig,
     alignment: _Alignment,
     comparison: DepthComparison,
     along_rays: ScoreFacts,
@@ -246,14 +236,14 @@ def _list_metrics(
     zero = alignment.facts.height_zero
     metrics = {
         **comparison.list_metrics(),
-        "truth": _describe_truth(inputs, options, alignment, comparison),
+        "truth": _describe_truth(inputs, config, alignment, comparison),
         "registration": require(alignment.facts.registration).to_json(),
         "along_rays": along_rays.to_json(),
         "height_zero_m": zero.value if zero else None,
         "height_zero_sigma_m": zero.sigma if zero else None,
         **(inputs.at_control or {"control_points": None, "checkpoints": None}),
     }
-    if options.find_shift:
+    if config.find_shift:
         shift = alignment.registered.find_shift()
         sigma_m = np.sqrt(np.diag(shift.covariance))
         metrics["found_shift"] = {"translation_m": shift.translation_m.tolist(), "sigma_m": sigma_m.tolist()}
@@ -265,14 +255,14 @@ def _list_metrics(
 
 
 def _describe_truth(
-    inputs: ScoreInputs, options: ScoreOptions, alignment: _Alignment, comparison: DepthComparison
+    inputs: ScoreInputs, config: ScoreConfig, alignment: _Alignment, comparison: DepthComparison
 ) -> dict[str, Any]:
     job = alignment.job
     source = "tiles" if inputs.account else "sweeps" if inputs.tiles else "depth images"
     truth = {
         "kind": alignment.facts.lidar_kind or source,
         "source": source,
-        "correspondence": options.correspondence,
+        "correspondence": config.correspondence,
         "max_range_m": job.reference.max_range_m,
         "height_removed_m": alignment.facts.height_removed_m,
         "shared_depth_sigma": inputs.shared_depth_sigma,

@@ -22,6 +22,7 @@ from epitransfer.pipeline.products.measuring.volume import Volume
 from epitransfer.pipeline.products.report.letterhead import load_letterhead
 from epitransfer.pipeline.products.report.overlays import load_overlays
 from epitransfer.pipeline.products.report.run_data import RunData
+from epitransfer.pipeline.products.report.settings import ReportConfig
 from epitransfer.stages.commands.export_job import ExportJob
 from epitransfer.stages.commands.run_volumes import measure_run, warn_of_outlines
 from epitransfer.stages.engine.lineage import find_outdated
@@ -29,7 +30,6 @@ from epitransfer.stages.engine.registry import STAGES
 from epitransfer.stages.engine.results import check_same_results, check_unchanged
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.runner import configuration_key_parts
-from epitransfer.stages.engine.settings import ReportConfig
 from epitransfer.stages.engine.workflow import find_configuration, stored_configuration, temperature_settings
 
 if TYPE_CHECKING:

@@ -33,6 +33,7 @@ from epitransfer.pipeline.products.report.web_distances import LidarDistances
 from epitransfer.pipeline.products.report.web_layers import Entry
 from epitransfer.pipeline.products.report.web_map import WebProducts, list_contents, write_flight, write_pages
 from epitransfer.pipeline.products.report.web_pages import FILES, is_data_file, read_site
+from epitransfer.pipeline.score.settings import ScoreConfig
 from epitransfer.stages.commands.export_job import ExportJob
 from epitransfer.stages.commands.export_maps import cut_contours, cut_mesh, cut_mosaic, select_points
 from epitransfer.stages.commands.export_report import load_shown_run
@@ -41,7 +42,6 @@ from epitransfer.stages.engine.registry import STAGES
 from epitransfer.stages.engine.results import check_same_results
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.score_inputs import load_frame_views, load_lidar_reference, resolve_range
-from epitransfer.stages.engine.settings import ScoreConfig
 from epitransfer.stages.engine.stage import Context
 from epitransfer.stages.engine.surfaces import load_mapped_photos, load_posed_photos, load_transform
 from epitransfer.stages.engine.workflow import stored_configuration, temperature_settings

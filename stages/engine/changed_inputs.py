@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import Any
 
 from epitransfer.pipeline.core.flight_label import MAP_STAGES
+from epitransfer.pipeline.core.settings import StageConfig, is_path_field
 from epitransfer.pipeline.core.stage_records import replaced_inputs
-from epitransfer.stages.engine.config import Configuration, is_path_field, resolve_configuration
+from epitransfer.stages.engine.config import Configuration, resolve_configuration
 from epitransfer.stages.engine.lineage import FOR_LATER_STAGES, names_same_files
 from epitransfer.stages.engine.migrations.earlier_settings import translate_settings
 from epitransfer.stages.engine.registry import CONFIG_MODELS, STAGES
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.runner import IGNORED_KEYS, digest_sources
-from epitransfer.stages.engine.stage import StageConfig
 
 _Record = Mapping[str, Any]
 

@@ -18,6 +18,7 @@ from pydantic.fields import FieldInfo
 from epitransfer.pipeline.core.errors import InputError, UsageError
 from epitransfer.pipeline.core.files.text_encodings import decode_text
 from epitransfer.pipeline.core.limits import WORKFLOW_BYTES, check_limit
+from epitransfer.pipeline.core.settings import is_path_field
 from epitransfer.stages.engine.workflow_text import MAX_SHOWN_CHARACTERS, parse_toml
 
 Sections = dict[str, dict[str, Any]]
@@ -100,12 +101,6 @@ def _absolute_keys(table: dict[str, Any], model: type[BaseModel], base: Path) ->
         elif isinstance(value, list) and isinstance(inner, type) and issubclass(inner, BaseModel):
             out[key] = [_absolute_keys(one, inner, base) if isinstance(one, dict) else one for one in value]
     return out
-
-
-def is_path_field(field: FieldInfo) -> bool:
-    """Whether a configuration key names files outside the run folder."""
-    extra = field.json_schema_extra
-    return isinstance(extra, dict) and bool(extra.get("path"))
 
 
 def parse_overrides(items: Iterable[str], models: ConfigModels) -> Sections:

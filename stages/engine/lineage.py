@@ -13,10 +13,11 @@ from typing import Any
 
 from epitransfer.pipeline.core.errors import UsageError, quote
 from epitransfer.pipeline.core.files.digests import FileDigests
+from epitransfer.pipeline.core.settings import StageConfig, is_path_field
 from epitransfer.pipeline.core.stage_records import MISSING, Records, replaced_inputs
-from epitransfer.stages.engine.config import Configuration, is_path_field
+from epitransfer.stages.engine.config import Configuration
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.stage import Stage, StageConfig
+from epitransfer.stages.engine.stage import Stage
 
 FOR_LATER_STAGES = frozenset({"ingest.crs", "ingest.flight_id"})
 """Settings that count in the keys of the stages that declare them, not in that of their section."""

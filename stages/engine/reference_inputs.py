@@ -30,6 +30,7 @@ from epitransfer.pipeline.inputs.reference_tiles import (
 )
 from epitransfer.pipeline.refine.control.reference_surface import FEWEST_POINTS, ReferenceSurface, SurveyTraits
 from epitransfer.pipeline.refine.control.surface_shift import SEARCH_M
+from epitransfer.pipeline.refine.settings import RefineConfig
 from epitransfer.pipeline.score.coverage import TileAccount
 from epitransfer.pipeline.score.lidar_store import LidarSurvey, store_returns
 from epitransfer.pipeline.score.return_classes import has_only_ground, list_false_ground
@@ -42,7 +43,6 @@ from epitransfer.pipeline.score.surveys import (
 )
 from epitransfer.stages.engine.loading import load_date
 from epitransfer.stages.engine.own_exports import without_own_exports
-from epitransfer.stages.engine.settings import RefineConfig
 from epitransfer.stages.engine.stage import Context
 
 # Points further from every camera, in usual distances of the scene, are too uncertain to tie a map.

@@ -11,8 +11,23 @@ from pydantic import BaseModel
 from epitransfer.pipeline.core.export_settings import ExportConfig, Product, ProductOptions, TemperatureConfig
 from epitransfer.pipeline.core.files.layout import PRODUCTS
 from epitransfer.pipeline.core.workers.executors import import_quickly
+from epitransfer.pipeline.depth.settings import DepthConfig
+from epitransfer.pipeline.fuse.settings import FuseConfig
+from epitransfer.pipeline.ingest.settings import IngestConfig
+from epitransfer.pipeline.match.settings import MatchConfig
+from epitransfer.pipeline.pair.settings import PairConfig
+from epitransfer.pipeline.products.report.settings import ReportConfig
+from epitransfer.pipeline.products.settings import (
+    ClassesConfig,
+    DenseConfig,
+    MeshConfig,
+    OrthophotoConfig,
+    SurfaceConfig,
+    TerrainConfig,
+)
 from epitransfer.pipeline.quality.accept_limits import AcceptConfig
-from epitransfer.stages.engine import settings
+from epitransfer.pipeline.refine.settings import RefineConfig
+from epitransfer.pipeline.score.settings import ScoreConfig, SensitivityConfig
 from epitransfer.stages.engine.config import Configuration, resolve_configuration
 from epitransfer.stages.engine.stage import Stage
 
@@ -66,11 +81,11 @@ _STAGES = (
     Stage(
         "ingest",
         34,
-        settings.IngestConfig,
+        IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION, "tie_matches"),
         partial(_call, "ingest", "run"),
-        source_folder=("photo_root", settings.IngestConfig.photo_root),
+        source_folder=("photo_root", IngestConfig.photo_root),
         may_read_settings=(
             "refine.control_points", "refine.control_height_datum", "refine.distances", "pair.above_ground_m",
         ),
@@ -78,7 +93,7 @@ _STAGES = (
     Stage(
         "pair",
         11,
-        settings.PairConfig,
+        PairConfig,
         ("frames", "cameras", *_ORIENTATION),
         ("pairs",),
         partial(_call, "pair", "run"),
@@ -88,7 +103,7 @@ _STAGES = (
     Stage(
         "match",
         19,
-        settings.MatchConfig,
+        MatchConfig,
         ("frames", "cameras", "pairs", "images", *_ORIENTATION),
         ("matches",),
         partial(_call, "match", "run"),
@@ -99,7 +114,7 @@ _STAGES = (
     Stage(
         "refine",
         40,
-        settings.RefineConfig,
+        RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
         partial(_call, "refine", "run"),
@@ -111,7 +126,7 @@ _STAGES = (
     Stage(
         "depth",
         18,
-        settings.DepthConfig,
+        DepthConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "matches", "relative_poses", "images",
          "features"),
         ("depths", "further_depths"),
@@ -122,7 +137,7 @@ _STAGES = (
     Stage(
         "fuse",
         35,
-        settings.FuseConfig,
+        FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features", "further_depths"),
         ("points", "points.stac.json", "observations", "ghosts"),
@@ -136,7 +151,7 @@ _STAGES = (
     Stage(
         "dense",
         18,
-        settings.DenseConfig,
+        DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "ghosts", "images"),
         ("dense",),
         partial(_call, "dense", "run"),
@@ -149,7 +164,7 @@ _STAGES = (
     Stage(
         "surface",
         8,
-        settings.SurfaceConfig,
+        SurfaceConfig,
         ("points", *_BESIDE_POINTS),
         (PRODUCTS["surface"],),
         partial(_call, "surface", "run"),
@@ -160,7 +175,7 @@ _STAGES = (
     Stage(
         "terrain",
         3,
-        settings.TerrainConfig,
+        TerrainConfig,
         ("points", PRODUCTS["surface"], *_BESIDE_POINTS),
         (PRODUCTS["terrain"],),
         partial(_call, "terrain", "run"),
@@ -171,7 +186,7 @@ _STAGES = (
     Stage(
         "classes",
         4,
-        settings.ClassesConfig,
+        ClassesConfig,
         ("points", PRODUCTS["surface"], PRODUCTS["terrain"], *_BESIDE_POINTS),
         (PRODUCTS["classes"],),
         partial(_call, "classes", "run"),
@@ -182,7 +197,7 @@ _STAGES = (
     Stage(
         "orthophoto",
         4,
-        settings.OrthophotoConfig,
+        OrthophotoConfig,
         ("points", PRODUCTS["surface"], *_OF_PHOTOS),
         (PRODUCTS["orthophoto"],),
         partial(_call, "orthophoto", "run"),
@@ -193,7 +208,7 @@ _STAGES = (
     Stage(
         "mesh",
         4,
-        settings.MeshConfig,
+        MeshConfig,
         ("points", PRODUCTS["surface"], *_OF_PHOTOS),
         (PRODUCTS["mesh"],),
         partial(_call, "mesh", "run"),
@@ -204,7 +219,7 @@ _STAGES = (
     Stage(
         "score",
         26,
-        settings.ScoreConfig,
+        ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
         ("scores",),
@@ -220,7 +235,7 @@ _STAGES = (
     Stage(
         "sensitivity",
         2,
-        settings.SensitivityConfig,
+        SensitivityConfig,
         ("frames", "refined_cameras", "pairs", "matches", "relative_poses", "poses", "depths", "scores"),
         ("sensitivity",),
         partial(_call, "sensitivity", "run"),
@@ -230,7 +245,7 @@ _STAGES = (
     Stage(
         "report",
         31,
-        settings.ReportConfig,
+        ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", PRODUCTS["surface"], "scores", "sensitivity"),
         ("report",),

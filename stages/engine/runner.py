@@ -27,12 +27,13 @@ from epitransfer.pipeline.core.files.tables import check_table_files, parquet_fi
 from epitransfer.pipeline.core.files.writing import write_text
 from epitransfer.pipeline.core.flight_label import MAP_STAGES, list_inputs, list_origins
 from epitransfer.pipeline.core.progress import ProgressReporter
+from epitransfer.pipeline.core.settings import StageConfig, is_path_field
 from epitransfer.pipeline.core.stage_records import MISSING, digest_facts
 from epitransfer.pipeline.core.versions import installed_versions
 from epitransfer.pipeline.core.workers.executors import Executor, release_freed_memory
 from epitransfer.pipeline.core.workers.machine import MemoryWatch
 from epitransfer.schemas import TABLES
-from epitransfer.stages.engine.config import Configuration, is_path_field
+from epitransfer.stages.engine.config import Configuration
 from epitransfer.stages.engine.lineage import (
     FOR_LATER_STAGES,
     find_deleted,
@@ -46,7 +47,7 @@ from epitransfer.stages.engine.lineage import (
     update_command,
 )
 from epitransfer.stages.engine.run_folder import DATASETS, RunFolder, output_name
-from epitransfer.stages.engine.stage import Context, Stage, StageConfig, read_setting_part
+from epitransfer.stages.engine.stage import Context, Stage, read_setting_part
 
 # Keys that do not change the outputs: a stage stays fresh when they change.
 IGNORED_KEYS = frozenset({"max_failed_share"})

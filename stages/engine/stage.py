@@ -6,62 +6,25 @@ import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Any, TypeVar
 
 import pyarrow as pa
-from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 from epitransfer.pipeline.core.facts import IngestFacts, StageFacts
 from epitransfer.pipeline.core.files.digests import FileDigests
 from epitransfer.pipeline.core.files.tables import read_table, write_batches, write_table
 from epitransfer.pipeline.core.flight_label import FlightLabel, label_flight
 from epitransfer.pipeline.core.lengths import label_lengths
-from epitransfer.pipeline.core.limits import MAX_FAILED_SHARE
 from epitransfer.pipeline.core.progress import ProgressReporter
+from epitransfer.pipeline.core.settings import StageConfig, is_path_field
 from epitransfer.pipeline.core.versions import installed_versions
 from epitransfer.pipeline.core.workers.executors import Executor
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.schemas import TABLES
-from epitransfer.stages.engine.config import Configuration, is_path_field
+from epitransfer.stages.engine.config import Configuration
 from epitransfer.stages.engine.run_folder import RunFolder, output_name
 
-# A distance in metres, or the one that `pair` finds for the flight.
-AutoDistance = Annotated[float, Field(gt=0.0)] | Literal["auto"]
 _Facts = TypeVar("_Facts", bound=StageFacts)
-
-
-class StageConfig(BaseModel):
-    """Base of the configuration of every stage."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, allow_inf_nan=False)
-
-    max_failed_share: float = Field(
-        default=MAX_FAILED_SHARE,
-        ge=0.0,
-        le=1.0,
-        description="Largest share of failed items; above it the run ends with exit code 8 (1)",
-    )
-
-    @field_validator("*", mode="before")
-    @classmethod
-    def _check_utf8(cls, value: Any) -> Any:
-        """Rejects paths that are not UTF-8: the manifest cannot store them."""
-        for text in value if isinstance(value, list | tuple) else (value,):
-            if isinstance(text, str) and any("\ud800" <= character <= "\udfff" for character in text):
-                raise ValueError("a name in UTF-8: rename the file or folder")
-        return value
-
-    def source_files(self) -> Sequence[Path | str]:
-        """The files outside the run folder that the stage reads. It is stale when their content changes."""
-        return ()
-
-    def list_labelled_files(self) -> Sequence[Path | str]:
-        """Those of them that the label of the points lists by name."""
-        return self.source_files()
-
-    def find_missing_sources(self) -> Mapping[str, str]:
-        """By their keys, the files and folders that the settings name, and that are gone or empty."""
-        return {}
 
 
 @dataclass(frozen=True, slots=True)

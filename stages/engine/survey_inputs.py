@@ -23,9 +23,9 @@ from epitransfer.pipeline.refine.control.length_lists import match_marked_length
 from epitransfer.pipeline.refine.control.length_scale import MarkedLengths
 from epitransfer.pipeline.refine.control.reference_surface import ReferenceSurface
 from epitransfer.pipeline.refine.flight.control_path import NO_DATUM
+from epitransfer.pipeline.refine.settings import RefineConfig
 from epitransfer.pipeline.refine.survey import Survey
 from epitransfer.stages.engine.loading import find_control_points
-from epitransfer.stages.engine.settings import RefineConfig
 from epitransfer.stages.engine.stage import Context
 
 

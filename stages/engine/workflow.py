@@ -15,6 +15,7 @@ from epitransfer.pipeline.core.files.digests import digest_json
 from epitransfer.pipeline.core.files.layout import PRODUCTS
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.workers.executors import import_quickly
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.stages.engine.archived_runs import (
     check_pairs_can_be_matched,
     check_photos,
@@ -43,7 +44,6 @@ from epitransfer.stages.engine.registry import (
 )
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.runner import StageState, read_setting_parts, stage_state
-from epitransfer.stages.engine.settings import IngestConfig
 
 _FORMAT_1_WORKFLOW = "workflow.toml"
 _READ_WORKING_COPIES = ("match", "depth", "dense")

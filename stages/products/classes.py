@@ -17,8 +17,8 @@ from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.products.classes.class_map import build_classes
 from epitransfer.pipeline.products.classes.footprints import save_footprints
 from epitransfer.pipeline.products.measuring.areas import read_area
+from epitransfer.pipeline.products.settings import ClassesConfig
 from epitransfer.stages.engine.declared_run import DeclaredRun
-from epitransfer.stages.engine.settings import ClassesConfig
 from epitransfer.stages.engine.stage import Context
 from epitransfer.stages.engine.surfaces import load_drawn_points, load_product_points, open_surface
 

@@ -31,6 +31,7 @@ from epitransfer.pipeline.core.progress import count_item, pluralize
 from epitransfer.pipeline.core.rules import turn_off
 from epitransfer.pipeline.fuse.error_parts import label_datum
 from epitransfer.pipeline.inputs.images.cache import remove_working_copies
+from epitransfer.pipeline.products.settings import DenseConfig
 from epitransfer.pipeline.products.stereo.dense_photos import DenseJob, PhotoYield
 from epitransfer.pipeline.products.stereo.dense_tiles import TileShare, write_tile
 from epitransfer.pipeline.products.stereo.options import DENSE_OPTIONS, DenseOptions
@@ -38,7 +39,6 @@ from epitransfer.pipeline.products.stereo.sparse_ghosts import SparseGhosts
 from epitransfer.pipeline.products.stereo.view_selection import ViewPlan, plan_views
 from epitransfer.pipeline.products.stereo.views import PinholeView, count_levels, resize_for_map
 from epitransfer.stages.engine.loading import load_flight, load_map_facts, resolve_farthest
-from epitransfer.stages.engine.settings import DenseConfig
 from epitransfer.stages.engine.stage import Context
 
 Result = TypeVar("Result")

@@ -9,10 +9,10 @@ from epitransfer.pipeline.core.facts import MeshFacts
 from epitransfer.pipeline.core.files.layout import PRODUCTS
 from epitransfer.pipeline.products.meshes.mesh_files import save_mesh
 from epitransfer.pipeline.products.meshes.model import build_mesh
+from epitransfer.pipeline.products.settings import MeshConfig
 from epitransfer.stages.engine.archived_runs import check_photos
 from epitransfer.stages.engine.declared_run import DeclaredRun
 from epitransfer.stages.engine.mesh_inputs import load_mesh_inputs
-from epitransfer.stages.engine.settings import MeshConfig
 from epitransfer.stages.engine.stage import Context
 from epitransfer.stages.engine.surfaces import MARGIN_M, check_ground, load_product_points, load_transform, open_surface
 

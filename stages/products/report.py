@@ -17,13 +17,13 @@ from epitransfer.pipeline.inputs.readers.files import is_url
 from epitransfer.pipeline.products.report.letterhead import load_letterhead
 from epitransfer.pipeline.products.report.overlays import check_overlays, load_overlays
 from epitransfer.pipeline.products.report.run_data import RunData
+from epitransfer.pipeline.products.report.settings import ReportConfig
 from epitransfer.stages.engine.archived_runs import describe_earlier_points
 from epitransfer.stages.engine.delivery import find_acceptance
 from epitransfer.stages.engine.lineage import FOR_LATER_STAGES
 from epitransfer.stages.engine.registry import CONFIG_MODELS
 from epitransfer.stages.engine.results import has_dense_points
 from epitransfer.stages.engine.runner import IGNORED_KEYS
-from epitransfer.stages.engine.settings import ReportConfig
 from epitransfer.stages.engine.stage import Context
 from epitransfer.stages.engine.workflow import temperature_settings
 

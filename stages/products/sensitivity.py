@@ -23,9 +23,9 @@ from epitransfer.pipeline.score.sensitivity import (
     split_flight_lines,
     summarize_tolerance,
 )
+from epitransfer.pipeline.score.settings import SensitivityConfig
 from epitransfer.stages.engine.loading import load_flight
 from epitransfer.stages.engine.score_inputs import load_depth_options
-from epitransfer.stages.engine.settings import SensitivityConfig
 from epitransfer.stages.engine.stage import Context
 
 _PAIRS_PER_SHARD = 2

@@ -19,8 +19,8 @@ from epitransfer.pipeline.products.rasters.flown_ground import FLOWN_FILE, find_
 from epitransfer.pipeline.products.rasters.ortho.views import outline_surface, sample_surface_points
 from epitransfer.pipeline.products.rasters.placed_photos import place_photos
 from epitransfer.pipeline.products.rasters.surface import Surface, identify_points
+from epitransfer.pipeline.products.settings import SurfaceConfig
 from epitransfer.stages.engine.declared_run import DeclaredRun
-from epitransfer.stages.engine.settings import SurfaceConfig
 from epitransfer.stages.engine.stage import Context
 from epitransfer.stages.engine.surfaces import (
     MARGIN_M,

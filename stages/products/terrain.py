@@ -9,8 +9,8 @@ from epitransfer.pipeline.core.geodesy.units import metres_per_unit
 from epitransfer.pipeline.core.lengths import check_unit
 from epitransfer.pipeline.core.points.selection import describe_points, select_quality
 from epitransfer.pipeline.products.rasters.terrain import add_unseen, build_terrain, cut_to_site
+from epitransfer.pipeline.products.settings import TerrainConfig
 from epitransfer.stages.engine.declared_run import DeclaredRun
-from epitransfer.stages.engine.settings import TerrainConfig
 from epitransfer.stages.engine.stage import Context
 from epitransfer.stages.engine.surfaces import check_ground, load_product_points, load_site, open_surface
 

@@ -10,7 +10,8 @@ from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import MeasuredPose, PoseSigmas
 from epitransfer.pipeline.depth.unmapped import explain_unmapped
-from epitransfer.pipeline.pair.step import PairInputs, PairOptions, choose_pairs
+from epitransfer.pipeline.pair.settings import PairConfig
+from epitransfer.pipeline.pair.step import PairInputs, choose_pairs
 
 CAMERA = Camera("pinhole", 1600, 1200, 1120.0, 1120.0, 799.5, 599.5)
 LEGS = ("cruise", "turn", "hover", "climb", "glide")
@@ -49,7 +50,7 @@ def build_inputs(photos, sigma_m=0.02, sigma_deg=0.05):
 
 def list_pairs(photos, options=None, **sigmas):
     try:
-        table = choose_pairs(build_inputs(photos, **sigmas), options or PairOptions()).table
+        table = choose_pairs(build_inputs(photos, **sigmas), options or PairConfig()).table
     except EmptyResultError:
         return set()
     return {(int(row["ref_frame_id"]), int(row["src_frame_id"])) for row in table.to_pylist() if row["selected"]}
@@ -76,7 +77,7 @@ DESCENT = [(np.array([0.0, 35.0 + 4.5 * k, 30.0 - 2.1 * k]), 0.0, 30.0) for k in
 def test_a_descent_keeps_its_consecutive_pairs_unless_the_user_sets_the_margin():
     of_descent = {(later, later - 1) for later in range(9, 15)}
     assert of_descent <= list_pairs(CRUISE + DESCENT)
-    assert not of_descent & list_pairs(CRUISE + DESCENT, PairOptions(epipole_margin_px=49.0))
+    assert not of_descent & list_pairs(CRUISE + DESCENT, PairConfig(epipole_margin_px=49.0))
 
 
 def test_a_landing_changes_no_pair_of_the_survey():
@@ -91,7 +92,7 @@ def test_a_photo_without_depths_has_the_cause_of_the_step_that_lost_it():
     inputs = build_inputs(
         [*CRUISE[:4], (np.array([0.0, 20.0, 30.0]), np.pi, 30.0), (np.array([900.0, 0, 30.0]), 0, 30.0)]
     )
-    table = choose_pairs(inputs, PairOptions()).table
+    table = choose_pairs(inputs, PairConfig()).table
     selected = table.filter(table["selected"])["pair_id"].to_pylist()
     inliers = pa.table({"pair_id": selected, "n_inliers": [3 if "000" in name else 500 for name in selected]})
     rejected = {(name, "too uncertain"): 490 for name in selected if "003" in name and "000" not in name}

@@ -29,10 +29,10 @@ from epitransfer.pipeline.core.flight import (
 from epitransfer.pipeline.core.geometry.poses import LENS, joint_covariance, relative_jacobian, relative_pose
 from epitransfer.pipeline.core.workers.executors import Executor, ProcessExecutor, SerialExecutor
 from epitransfer.pipeline.core.workers.threads import ONE_THREAD
+from epitransfer.pipeline.refine.settings import RefineConfig
 from epitransfer.schemas import MATCHES, POSE_COVARIANCES, POSES, RELATIVE_POSES
 from epitransfer.stages.commands.app import run as command_line
 from epitransfer.stages.engine.registry import STAGES as REGISTRY
-from epitransfer.stages.engine.settings import RefineConfig
 from epitransfer.stages.engine.stage import Context
 from tests.support.flights import STAGES, copied, outputs, preloaded_workers
 

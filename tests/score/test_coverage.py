@@ -15,8 +15,8 @@ from epitransfer.pipeline.core.geodesy.enu import EnuFrame
 from epitransfer.pipeline.inputs.readers.lidar.tile_sets import check_extents, read_tile_set
 from epitransfer.pipeline.inputs.readers.lidar.tiles import read_tile
 from epitransfer.pipeline.inputs.readers.unused_files import Reason, list_unused_tiles
+from epitransfer.pipeline.score.settings import ScoreConfig
 from epitransfer.stages.engine.registry import STAGES
-from epitransfer.stages.engine.settings import ScoreConfig
 from tests.support.files.lidar_files import some_points, write_tile
 from tests.support.scenes.score_scenes import ORIGIN, UNDULATION_M, make_context, scores
 

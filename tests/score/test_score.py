@@ -17,9 +17,9 @@ from laspy.vlrs.known import WktCoordinateSystemVlr
 from epitransfer.pipeline.core.errors import EmptyResultError, EpiTransferError, InputError
 from epitransfer.pipeline.core.geodesy.crs import CrsTransform
 from epitransfer.pipeline.core.geodesy.enu import EnuFrame
+from epitransfer.pipeline.score.settings import ScoreConfig
 from epitransfer.schemas import PAIRS, POSES, SCORES
 from epitransfer.stages.engine.registry import STAGES
-from epitransfer.stages.engine.settings import ScoreConfig
 from tests.support.scenes.score_scenes import (
     CAMERA,
     FRAMES_AT,

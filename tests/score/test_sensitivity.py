@@ -45,8 +45,8 @@ from epitransfer.pipeline.score.sensitivity import (
     with_error,
 )
 from epitransfer.pipeline.score.sensitivity import RUN_DEPTHS as OWN_DEPTHS
+from epitransfer.pipeline.score.settings import SensitivityConfig
 from epitransfer.stages.engine.registry import OPTIONAL_STAGES
-from epitransfer.stages.engine.settings import SensitivityConfig
 from tests.support.flights import change_manifest, copied, epitransfer
 from tests.support.scenes.refinement_scenes import (
     NONE,

@@ -9,8 +9,8 @@ from typing import Any
 import pyarrow as pa
 
 from epitransfer.pipeline.core.workers.threads import ONE_THREAD
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.schemas import TABLES
-from epitransfer.stages.engine.settings import IngestConfig
 from epitransfer.stages.engine.stage import Context
 from epitransfer.stages.ingest import run
 from tests.support.files.photo_files import GIMBAL, exif_block, write_photo

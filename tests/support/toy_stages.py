@@ -11,12 +11,13 @@ from pydantic import Field
 from epitransfer.pipeline.core.errors import EmptyResultError
 from epitransfer.pipeline.core.files.datasets import map_to_dataset
 from epitransfer.pipeline.core.progress import ProgressReporter
+from epitransfer.pipeline.core.settings import StageConfig
 from epitransfer.pipeline.core.workers.executors import Executor, SerialExecutor
 from epitransfer.schemas import CLOCKS, MATCHES
 from epitransfer.stages.engine.config import Configuration, resolve_configuration
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.runner import run_stage, stage_state
-from epitransfer.stages.engine.stage import Context, Stage, StageConfig
+from epitransfer.stages.engine.stage import Context, Stage
 
 
 class MakeConfig(StageConfig):

@@ -26,6 +26,7 @@ from epitransfer.pipeline.ingest.georeferencing.sensor_frames import (
     place_sensor,
 )
 from epitransfer.pipeline.ingest.georeferencing.stream_choice import PoseRoles, PoseStream, StreamChoice
+from epitransfer.pipeline.ingest.settings import MountConfig
 from epitransfer.pipeline.inputs.readers.flight_log import (
     EARLIEST_SHARE,
     NS_PER_S,
@@ -131,6 +132,15 @@ class Mount:
     angles_rad: tuple[float, float, float] | None = None
     # (3,) from the logged position (antenna or body) to the sensor: forward, right, down
     lever_arm_m: tuple[float, float, float] = (0.0, 0.0, 0.0)
+
+    @classmethod
+    def of(cls, stated: MountConfig) -> Mount:
+        """A missing angle is 0 if another angle is given."""
+        angles_deg = (stated.yaw_deg, stated.pitch_deg, stated.roll_deg)
+        if all(angle is None for angle in angles_deg):
+            return cls(None, stated.lever_arm_m)
+        yaw, pitch, roll = (float(np.radians(angle or 0.0)) for angle in angles_deg)
+        return cls((yaw, pitch, roll), stated.lever_arm_m)
 
     @property
     def body_from_sensor(self) -> Floats | None:

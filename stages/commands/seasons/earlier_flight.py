@@ -12,6 +12,7 @@ from epitransfer.pipeline.core.files.tables import read_table
 from epitransfer.pipeline.core.flight_days import is_later_day
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.texts import rewrite_texts
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.images.image_files import RUN_IMAGES
 from epitransfer.pipeline.inputs.readers.files import BAG_SUFFIXES, VIDEO_SUFFIXES, is_url
 from epitransfer.pipeline.products.exports.file_names import portable_stem
@@ -23,7 +24,6 @@ from epitransfer.stages.commands.seasons.layout import Season
 from epitransfer.stages.engine.config import WorkflowSource
 from epitransfer.stages.engine.results import read_label
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.settings import IngestConfig
 
 # To take a few bad photos off a card corrects its flight. With more of them gone, the earlier map is worth keeping.
 _MOST_REMOVED_SHARE = 0.1

@@ -29,7 +29,7 @@ from epitransfer.pipeline.core.geodesy.grids import downloaded_grids
 from epitransfer.pipeline.core.geodesy.map_datum import MapDatum, with_map_datum
 from epitransfer.pipeline.core.geodesy.vertical_datums import Geoid
 from epitransfer.pipeline.core.points.reprojection import run_transform
-from epitransfer.stages.engine.settings import IngestConfig
+from epitransfer.pipeline.ingest.settings import IngestConfig
 
 TESTS = Path(__file__).parents[2]
 ORIGIN = np.zeros(3)

@@ -25,19 +25,21 @@ from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.core.points.stac import build_stac_item
 from epitransfer.pipeline.core.progress import ProgressReporter
+from epitransfer.pipeline.core.settings import StageConfig
 from epitransfer.pipeline.core.workers.executors import SerialExecutor
+from epitransfer.pipeline.fuse.settings import FuseConfig
 from epitransfer.pipeline.ingest.georeferencing.lidar_sweeps import write_sweeps
 from epitransfer.pipeline.inputs.readers.flight_log import Sweep
 from epitransfer.pipeline.inputs.readers.lidar.tiles import read_tile
 from epitransfer.pipeline.score.lidar_depth import surface_spacing_m, visible_returns
 from epitransfer.pipeline.score.lidar_store import LidarSurvey
+from epitransfer.pipeline.score.settings import ScoreConfig
 from epitransfer.schemas import CLOCKS
 from epitransfer.stages import fuse, score
 from epitransfer.stages.engine.config import resolve_configuration
 from epitransfer.stages.engine.run_folder import RunFolder, output_name
 from epitransfer.stages.engine.runner import run_stage, stage_state
-from epitransfer.stages.engine.settings import FuseConfig, ScoreConfig
-from epitransfer.stages.engine.stage import Context, Stage, StageConfig
+from epitransfer.stages.engine.stage import Context, Stage
 from tests.support.files.point_files import SUFFIXES, export_points, synthetic_columns, write_points
 from tests.support.scenes.score_scenes import HEIGHT_M, FakeContext, make_context, scores
 

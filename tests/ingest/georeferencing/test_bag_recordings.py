@@ -10,7 +10,7 @@ import pytest
 
 from epitransfer.pipeline.core.errors import MissingInformationError
 from epitransfer.pipeline.ingest.inspection import advise, describe
-from epitransfer.stages.engine.settings import IngestConfig
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.stages.ingest import run
 from tests.support.files import bag_files as bags
 from tests.support.files.bag_files import BEGAN_NS, NS, Row

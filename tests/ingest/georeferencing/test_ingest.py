@@ -17,11 +17,11 @@ from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.core.geodesy.enu import EnuFrame
 from epitransfer.pipeline.core.geometry.rotations import enu_from_cam, rotation_from_quaternion
 from epitransfer.pipeline.ingest.inspection import advise, describe
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.readers.files import common_root, find_images, relative_to
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import PositionAccuracy
 from epitransfer.pipeline.inputs.readers.photos.pose_accuracy import pose_sigmas
 from epitransfer.stages.commands.app import app
-from epitransfer.stages.engine.settings import IngestConfig
 from epitransfer.stages.ingest import run
 from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
 from tests.support.ingesting import Recorder, flight, ingest

@@ -24,8 +24,8 @@ from epitransfer.pipeline.core.geometry.rotations import (
     rotation_from_quaternion,
 )
 from epitransfer.pipeline.example.example import camera_yaml
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.stages.commands.app import run as command_line
-from epitransfer.stages.engine.settings import IngestConfig
 from epitransfer.stages.ingest import run
 from tests.support.files import bag_files
 from tests.support.files.bag_files import NS, write_folder, write_mcap

@@ -14,8 +14,8 @@ from epitransfer.pipeline.example.example import camera_yaml
 from epitransfer.pipeline.ingest.georeferencing.camera_pose import camera_poses
 from epitransfer.pipeline.ingest.georeferencing.log_streams import select_streams
 from epitransfer.pipeline.ingest.inspection import advise, describe
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.readers.log_formats import read_log
-from epitransfer.stages.engine.settings import IngestConfig
 from epitransfer.stages.ingest import run
 from tests.support.files.flown_videos import HOME, RATE_HZ, FlownPath, write_flown_video, write_subtitles
 from tests.support.files.video_files import HEIGHT, WIDTH, painted, told

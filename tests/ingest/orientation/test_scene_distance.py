@@ -20,8 +20,8 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import MeasuredPose, PoseSigmas
 from epitransfer.pipeline.core.geometry.rotations import enu_from_cam, quaternion_from_rotation
 from epitransfer.pipeline.ingest.orientation.scene_distance import PairDistance, combine_pairs, measure_points
+from epitransfer.pipeline.pair.settings import PairConfig
 from epitransfer.schemas import CAMERAS, FRAMES
-from epitransfer.stages.engine.settings import PairConfig
 from epitransfer.stages.engine.stage import Context
 from epitransfer.stages.pair import run
 from tests.support.flights import camera_row

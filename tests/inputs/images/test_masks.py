@@ -16,13 +16,13 @@ from PIL import Image, ImageOps
 from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.core.files.depth_files import read_depth_map
 from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.images.fixed_pattern import FixedPattern, hidden_pixels
 from epitransfer.pipeline.inputs.images.image_files import ImageFolders
 from epitransfer.pipeline.inputs.images.masks import MaskedPhoto, add_masks
 from epitransfer.pipeline.inputs.readers.files import find_masks
 from epitransfer.pipeline.inputs.readers.mask_names import select_masks
 from epitransfer.pipeline.inputs.readers.photos.mask_images import read_mask
-from epitransfer.stages.engine.settings import IngestConfig
 from tests.support.flights import SMALL, epitransfer
 from tests.support.scenes.survey_photos import write_survey
 

@@ -22,6 +22,7 @@ from epitransfer.pipeline.core.facts import IngestFacts
 from epitransfer.pipeline.core.flight import ImageFile
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.photo_sets import select_best_bands
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.radiometry.bands import calibrate, open_band, read_signal, scale_bands
 from epitransfer.pipeline.inputs.radiometry.panels import find_panels, measure_panel
 from epitransfer.pipeline.inputs.readers.photos.band_tags import Scale, read_band_tags
@@ -29,7 +30,6 @@ from epitransfer.pipeline.inputs.readers.photos.makers import find_band
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord, read_photo
 from epitransfer.pipeline.inputs.readers.photos.photo_tags import Exif, Xmp
 from epitransfer.pipeline.inputs.readers.photos.radiometry import interpret_radiometry
-from epitransfer.stages.engine.settings import IngestConfig
 from tests.support.files.photo_files import exif_block, vendor_packet, write_photo
 from tests.support.fuzzing import mutations, mutations_wanted
 from tests.support.ingesting import Recorder

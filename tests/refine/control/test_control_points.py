@@ -49,7 +49,7 @@ from epitransfer.pipeline.refine.flight.lens_calibration import LensCalibration
 from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS
 from epitransfer.pipeline.refine.flight.refined_flight import RefinedFlight, covisible_pairs
 from epitransfer.pipeline.refine.flight.survey_checks import check_gcps
-from epitransfer.stages.engine.settings import RefineConfig
+from epitransfer.pipeline.refine.settings import RefineConfig
 from tests.support.flights import copied, epitransfer
 from tests.support.fuzzing import mutations, mutations_wanted
 from tests.support.scenes.refinement_scenes import (

@@ -5,9 +5,9 @@ import pytest
 from pydantic import Field
 
 from epitransfer.pipeline.core.errors import InputError, UsageError
+from epitransfer.pipeline.core.settings import StageConfig
 from epitransfer.stages.engine.config import load_workflow, parse_overrides, resolve_configuration
 from epitransfer.stages.engine.registry import CONFIG_MODELS as STAGE_MODELS
-from epitransfer.stages.engine.stage import StageConfig
 
 
 class First(StageConfig):

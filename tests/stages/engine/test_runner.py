@@ -14,10 +14,11 @@ import pytest
 from epitransfer.pipeline.core.errors import EmptyResultError, InputError, ResourceError, UsageError
 from epitransfer.pipeline.core.files.writing import write_json
 from epitransfer.pipeline.core.progress import ProgressReporter, count_item, run_counted
+from epitransfer.pipeline.core.settings import StageConfig
 from epitransfer.pipeline.core.workers.executors import Executor, ProcessExecutor, SerialExecutor
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.runner import run_stage, stage_state
-from epitransfer.stages.engine.stage import Context, Stage, StageConfig
+from epitransfer.stages.engine.stage import Context, Stage
 from tests.support.toy_stages import (
     MAKE,
     USE,

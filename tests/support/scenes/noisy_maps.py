@@ -12,9 +12,9 @@ from epitransfer.pipeline.core.geodesy.crs import CrsTransform
 from epitransfer.pipeline.core.geodesy.enu import EnuFrame
 from epitransfer.pipeline.core.points.geoparquet import PointDataset, write_dataset
 from epitransfer.pipeline.fuse.error_parts import predict_depth_error, sample_points, summarize_errors
+from epitransfer.pipeline.score.settings import ScoreConfig
 from epitransfer.schemas import DEPTHS, PAIRS, POSES
 from epitransfer.stages.engine.registry import STAGES
-from epitransfer.stages.engine.settings import ScoreConfig
 from tests.support.files.lidar_files import write_tile
 from tests.support.files.point_files import COMPOUND, synthetic_columns, tables_of
 from tests.support.scenes.score_scenes import CAMERA, HEIGHT_M, ORIGIN, UNDULATION_M, make_context

@@ -23,9 +23,11 @@ from epitransfer.pipeline.ingest.georeferencing.log_sources import LogSource
 from epitransfer.pipeline.ingest.georeferencing.log_streams import Mount, select_streams
 from epitransfer.pipeline.ingest.orientation import links
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES
-from epitransfer.pipeline.ingest.recordings import IngestFolders, IngestInputs, IngestOptions, Recordings
+from epitransfer.pipeline.ingest.recordings import IngestFolders, IngestInputs, Recordings
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.refine.flight_tracks import FlightTracks
-from epitransfer.pipeline.refine.refine_modes import MODES, RefineInputs, RefineOptions
+from epitransfer.pipeline.refine.refine_modes import MODES, RefineInputs
+from epitransfer.pipeline.refine.settings import RefineConfig
 from epitransfer.pipeline.refine.tie_matches import build_tie_tracks, read_ties
 from tests.support.scenes.card_features import Ground
 from tests.support.scenes.logged_strip import HOME
@@ -111,14 +113,16 @@ def _open_card(card, work):
     sources = [LogSource(select_streams(log, mount=card.mount)) for log in card.logs]
     recordings = Recordings(sources, [], card.photos, [], [], [], IngestFacts())
     offset_s = "auto" if card.clock_offset_s is None else card.clock_offset_s
-    options = IngestOptions(mount=card.mount, orientation=_RULES, clock_offset_s=offset_s, geoid=_GEOID_M)
+    angles_deg = [None] * 3 if card.mount.angles_rad is None else np.degrees(card.mount.angles_rad)
+    mount = dict(zip(("yaw_deg", "pitch_deg", "roll_deg"), angles_deg, strict=True), lever_arm_m=card.mount.lever_arm_m)
+    config = IngestConfig(photos="card", mount=mount, clock_offset_s=offset_s, geoid=_GEOID_M)
     with (
         mock.patch.object(ingest, "read_recordings", return_value=recordings),
         mock.patch.object(links, "_read_features", lambda _, file, *__: photograph(file.sha256)),
         mock.patch.object(links, "_match_rectified", lambda *arguments: arguments[-2:]),
         mock.patch.object(copies, "_show_the_same", lambda a, b: card.truth[a.location] is card.truth[b.location]),
     ):
-        yield IngestInputs(), options, IngestFolders(work.scratch / "images", work.scratch / "sweeps"), work
+        yield IngestInputs(rules=_RULES), config, IngestFolders(work.scratch / "images", work.scratch / "sweeps"), work
 
 
 def georeference_card(card):
@@ -145,7 +149,7 @@ def _adjust(ingested, work):
     tracks = build_tie_tracks(list(read_ties(tables["tie_matches"])), frames, work.scratch)
     inputs = RefineInputs(tables["frames"], log, work.scratch / "matches", facts)
     no_matches = FlightTracks.build(frames, [], work.scratch, work.map_each)
-    return MODES["flight"](inputs, RefineOptions(), work).orient_flight(no_matches, tracks).flight
+    return MODES["flight"](inputs, RefineConfig(), work).orient_flight(no_matches, tracks).flight
 
 
 def _compare(card, ingested, flight, hints):

@@ -9,8 +9,8 @@ from epitransfer.pipeline.core.facts import RunFacts
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.fuse.error_parts import predict_depth_error, sample_points, summarize_errors
 from epitransfer.pipeline.quality.verdict import judge_run
+from epitransfer.pipeline.score.settings import ScoreConfig
 from epitransfer.stages.engine.registry import STAGES
-from epitransfer.stages.engine.settings import ScoreConfig
 from tests.support.scenes.drawn_references import Reference
 from tests.support.scenes.drawn_sites import SITES, TO_MAP, DrawnMap, MapErrors, Site
 from tests.support.scenes.score_scenes import make_context

@@ -12,7 +12,7 @@ from pyproj import CRS, Transformer
 from epitransfer.pipeline.core.errors import InputError, MissingInformationError
 from epitransfer.pipeline.inputs.readers.lidar.tile_sets import read_stated_tile
 from epitransfer.pipeline.inputs.readers.lidar.tiles import tile_crs
-from epitransfer.stages.engine.settings import ScoreConfig
+from epitransfer.pipeline.score.settings import ScoreConfig
 from tests.support.files.lidar_files import some_points, write_tile
 
 

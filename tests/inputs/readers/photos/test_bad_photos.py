@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from pydantic import ValidationError
 
 from epitransfer.pipeline.core.errors import InputError, ResourceError
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.readers.photos.photo_records import read_photo
-from epitransfer.stages.engine.settings import IngestConfig
 from tests.support.files.bad_photos import BAD
 from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
 from tests.support.ingesting import flight, ingest

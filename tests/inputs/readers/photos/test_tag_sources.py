@@ -9,9 +9,9 @@ from PIL import ExifTags, Image
 from PIL.PngImagePlugin import PngInfo
 
 from epitransfer.pipeline.core.errors import InputError
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.readers.files import find_images
 from epitransfer.pipeline.inputs.readers.photos.photo_records import read_photo
-from epitransfer.stages.engine.settings import IngestConfig
 
 STANDARD = {
     "tiff:Make": "DJI",

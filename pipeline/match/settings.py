@@ -7,9 +7,9 @@ from typing import Literal
 
 from pydantic import Field
 
+from epitransfer.pipeline.core.settings import AutoDistance, StageConfig
+from epitransfer.pipeline.inputs.setting_fields import Paths, path_field
 from epitransfer.pipeline.match.networks.weights import find_matcher_weights
-from epitransfer.stages.engine.settings.fields import Paths, path_field
-from epitransfer.stages.engine.stage import AutoDistance, StageConfig
 
 
 class MatchConfig(StageConfig):

@@ -7,7 +7,7 @@ from typing import Annotated
 from pydantic import Field, model_validator
 
 from epitransfer.pipeline.core.points.tiling import USUAL_TILE_M
-from epitransfer.stages.engine.stage import StageConfig
+from epitransfer.pipeline.core.settings import StageConfig
 
 
 class FuseConfig(StageConfig):

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from pydantic import Field
 
-from epitransfer.stages.engine.settings.fields import Paths, SourceConfig, path_field
+from epitransfer.pipeline.inputs.setting_fields import Paths, SourceConfig, path_field
 
 
 class ReportConfig(SourceConfig):

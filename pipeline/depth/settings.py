@@ -6,7 +6,7 @@ from typing import Literal
 
 from pydantic import Field, field_validator
 
-from epitransfer.stages.engine.stage import AutoDistance, StageConfig
+from epitransfer.pipeline.core.settings import AutoDistance, StageConfig
 
 Method = Literal["epitransfer", "dlt", "epitransfer-lateral", "epitransfer-vertical"]
 

@@ -24,7 +24,7 @@ from epitransfer.pipeline.inputs.readers.files import (
     find_videos,
     list_log_files,
 )
-from epitransfer.stages.engine.settings.fields import Paths, SourceConfig, path_field, path_or_url
+from epitransfer.pipeline.inputs.setting_fields import Paths, SourceConfig, path_field, path_or_url
 
 _NULL_PARTITIONS = ("NULL", "__HIVE_DEFAULT_PARTITION__")
 _Reflectance = Annotated[float, Field(gt=0.0, le=1.0)]
@@ -214,6 +214,11 @@ class IngestConfig(SourceConfig):
         if not (self.photos or self.bags or self.videos):
             raise ValueError("set ingest.photos, ingest.bags or ingest.videos")
         return self
+
+    @property
+    def stated_offset_s(self) -> float | None:
+        """That of the camera's clock; None if it is to be estimated."""
+        return None if self.clock_offset_s == "auto" else float(self.clock_offset_s)
 
     def source_files(self) -> list[Path | str]:
         """Photos, XMP files, masks, exposure marks, logs, bags, videos, subtitles, calibration and geoid grid."""

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field, model_validator
 
+from epitransfer.pipeline.core.settings import AutoDistance, StageConfig
 from epitransfer.pipeline.inputs.readers.files import (
     DEPTH_IMAGE_SUFFIXES,
     find_files,
@@ -14,8 +15,7 @@ from epitransfer.pipeline.inputs.readers.files import (
     find_tiles,
     with_sidecars,
 )
-from epitransfer.pipeline.score.baseline_models import model_files
-from epitransfer.stages.engine.settings.fields import (
+from epitransfer.pipeline.inputs.setting_fields import (
     ControlSigma,
     Paths,
     SourceConfig,
@@ -26,7 +26,7 @@ from epitransfer.stages.engine.settings.fields import (
     path_field,
     path_or_url,
 )
-from epitransfer.stages.engine.stage import AutoDistance, StageConfig
+from epitransfer.pipeline.score.baseline_models import model_files
 
 
 class ScoreConfig(SourceConfig):

@@ -9,10 +9,9 @@ from pydantic import BeforeValidator, Field
 
 from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.core.geodesy.enu import is_engineering
+from epitransfer.pipeline.core.settings import StageConfig, is_path_field
 from epitransfer.pipeline.inputs.readers.files import IMAGE_SUFFIXES, as_list, find_files, is_url
 from epitransfer.pipeline.inputs.readers.text.positions_crs import parse_crs_line
-from epitransfer.stages.engine.config import is_path_field
-from epitransfer.stages.engine.stage import StageConfig
 
 Paths = str | tuple[str, ...] | None
 

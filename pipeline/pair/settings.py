@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field, model_validator
 
-from epitransfer.stages.engine.stage import AutoDistance, StageConfig
+from epitransfer.pipeline.core.settings import AutoDistance, StageConfig
 
 Fraction = Annotated[float, Field(ge=0.0, le=1.0)]
 
@@ -15,27 +15,31 @@ class PairConfig(StageConfig):
     """Limits for the selected pairs."""
 
     baseline_m: tuple[float, float] | Literal["auto"] = Field(
-        "auto", description="Shortest and longest baseline; auto: from the height above ground (m)"
+        default="auto", description="Shortest and longest baseline; auto: from the height above ground (m)"
     )
-    max_view_angle_deg: float = Field(45.0, gt=0.0, le=90.0, description="Largest angle between the optical axes (deg)")
+    max_view_angle_deg: float = Field(
+        default=45.0, gt=0.0, le=90.0, description="Largest angle between the optical axes (deg)"
+    )
     min_overlap: float = Field(
-        0.4,
+        default=0.4,
         ge=0.0,
         le=1.0,
         description="Smallest share of the ground in the first image (ref) that the second (src) shows too (1)",
     )
     roi: Literal["ground", "image"] | tuple[Fraction, Fraction, Fraction, Fraction] = Field(
-        "ground",
+        default="ground",
         description="Part of the ref image that must not contain the epipole (the place of the other camera): ground "
         "(within max_range_m), image, or [left, top, right, bottom] as fractions of the image",
     )
-    epipole_margin_px: float = Field(50.0, description="Smallest distance between the epipole and that part (px)")
+    epipole_margin_px: float = Field(
+        default=50.0, description="Smallest distance between the epipole and that part (px)"
+    )
     above_ground_m: Literal["auto"] | float = Field(
-        "auto",
+        default="auto",
         description="Height above the ground (m); it also gives a missing focal length; auto: from log or photos",
     )
     max_range_m: AutoDistance = Field(
-        "auto",
+        default="auto",
         description="Largest range of the ground used for min_overlap and roi; auto: from the height above ground (m)",
     )
     consecutive: bool = Field(

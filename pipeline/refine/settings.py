@@ -10,7 +10,7 @@ from pydantic import Field, field_validator, model_validator
 
 from epitransfer.pipeline.inputs.readers.files import find_reference_files, with_sidecars
 from epitransfer.pipeline.inputs.readers.text.known_lengths import read_length_row
-from epitransfer.stages.engine.settings.fields import (
+from epitransfer.pipeline.inputs.setting_fields import (
     ControlSigma,
     Paths,
     SourceConfig,

@@ -8,8 +8,8 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from epitransfer.pipeline.core.export_settings import LARGEST_CELL_M, SMALLEST_CELL_M
-from epitransfer.stages.engine.settings.fields import SourceConfig, list_outline_files, path_field
-from epitransfer.stages.engine.stage import StageConfig
+from epitransfer.pipeline.core.settings import StageConfig
+from epitransfer.pipeline.inputs.setting_fields import SourceConfig, list_outline_files, path_field
 
 
 class DenseConfig(StageConfig):

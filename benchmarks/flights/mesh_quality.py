@@ -38,10 +38,10 @@ from epitransfer.pipeline.products.meshes.views import decode_texture, draw_dept
 from epitransfer.pipeline.products.meshes.volume import sample_surface
 from epitransfer.pipeline.products.rasters.surface import Surface
 from epitransfer.pipeline.products.stereo.views import PinholeView
-from epitransfer.stages.engine.mesh_inputs import load_mesh_inputs
 from epitransfer.stages.engine.results import open_points
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.surfaces import load_depth_maps
+from epitransfer.stages.products.mesh import load_mesh_inputs
 
 Parts = Sequence[tuple[MeshPart, Bytes]]
 SIDES = {"south": (0.3, 1.0), "west": (1.0, -0.3), "north": (-0.3, -1.0), "east": (-1.0, 0.3)}

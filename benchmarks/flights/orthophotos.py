@@ -30,7 +30,7 @@ from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geodesy.enu import IdentityTransform
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.inputs.images.reading import read_colour
-from epitransfer.pipeline.products.rasters.geotiff import Band, RasterTile, write_cog
+from epitransfer.pipeline.products.rasters.geotiff import RasterBand, RasterTile, write_cog
 from epitransfer.pipeline.products.rasters.grid import Grid
 from epitransfer.pipeline.products.rasters.ortho.drape import Drape, enclose
 from epitransfer.pipeline.products.rasters.ortho.views import outline_surface
@@ -140,7 +140,7 @@ def speed(path: Path, out: Path, oty: str, photos: int | None) -> dict[str, obje
     grid = Grid.covering(enclose(site.grid, site.overlap > 0.0).box, site.spacing)
     surface.prepare(work)
     drape = Drape.from_surface(surface.read(grid), site.units_m[0], grid, site.relief)
-    write_cog(out / "surface.tif", points.crs, grid, [Band("height")], [RasterTile(grid, drape.height[None])])
+    write_cog(out / "surface.tif", points.crs, grid, [RasterBand("height")], [RasterTile(grid, drape.height[None])])
     lenses, rows = {}, ["filename,x,y,z,omega,phi,kappa,camera"]
     for photo in (view.photo for view in site.views):
         camera, name = photo.camera, Path(photo.image.location).name

@@ -27,9 +27,9 @@ from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.products.exports.formats import find_format
 from epitransfer.pipeline.products.meshes.model import build_mesh
 from epitransfer.pipeline.products.rasters.surface import Surface
-from epitransfer.stages.engine.mesh_inputs import load_mesh_inputs
 from epitransfer.stages.engine.results import open_points
 from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.products.mesh import load_mesh_inputs
 
 
 class RepeatedPoints(PointDataset):

@@ -24,7 +24,7 @@ from epitransfer.pipeline.core.geodesy.enu import EnuFrame
 from epitransfer.pipeline.core.workers.executors import limit_threads
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.products.exports.formats import find_format
-from epitransfer.pipeline.products.rasters.geotiff import Band, RasterTile, write_cog
+from epitransfer.pipeline.products.rasters.geotiff import RasterBand, RasterTile, write_cog
 from epitransfer.pipeline.products.rasters.grid import Grid
 
 TRANSFORM = output_transform("auto", EnuFrame(47.0, 8.0, 400.0), "ellipsoidal")
@@ -39,7 +39,7 @@ def write_orthophoto(folder: Path, hectares: float) -> None:
     noise = cv2.GaussianBlur(random.normal(128.0, 80.0, (TILE_CELLS, TILE_CELLS, 3)), (0, 0), 1.5)
     colours = noise.astype(np.uint8).transpose(2, 0, 1)
     tiles = (RasterTile(tile, colours[:, : tile.rows, : tile.columns]) for tile in fine.tiles(TILE_CELLS))
-    bands, options = [Band(name) for name in ("red", "green", "blue")], {"compress": "jpeg", "quality": 92}
+    bands, options = [RasterBand(name) for name in ("red", "green", "blue")], {"compress": "jpeg", "quality": 92}
     write_cog(folder / "orthophoto.tif", TRANSFORM.crs, fine, bands, tiles, dtype="uint8", options=options)
 
 

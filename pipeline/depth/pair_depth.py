@@ -131,13 +131,13 @@ def depth_from_pair(
     if virtual_view not in _VIEWS:
         raise _invalid("virtual_view", repr(virtual_view), ", ".join(_VIEWS))
     own = None if matches is None else _matches(matches, sigma_px)
-    choices = _Choices(lens, method, VirtualView(virtual_view), own)
+    choices = _PairChoices(lens, method, VirtualView(virtual_view), own)
     pair = orient_pair(ref_image, src_image, camera, ref_pose, src_pose, sigma_m, sigma_deg, spacing_px, choices)
     return _widen_unconfirmed(pair.depths)
 
 
 @dataclass(frozen=True, slots=True)
-class _Choices:
+class _PairChoices:
     lens: LensSigmas = _EXACT_LENS
     method: str = "epitransfer"
     view: VirtualView = VirtualView.ADAPTIVE
@@ -165,7 +165,7 @@ def orient_pair(
     sigma_m: float,
     sigma_deg: float,
     spacing_px: float = 20.0,
-    choices: _Choices | None = None,
+    choices: _PairChoices | None = None,
 ) -> OrientedPair:
     """Checks the arguments of `depth_from_pair`, and does its work."""
     if not (0.0 <= sigma_m < np.inf and 0.0 <= sigma_deg < np.inf and 4.0 <= spacing_px < np.inf):
@@ -173,7 +173,7 @@ def orient_pair(
     sigmas = PoseSigmas(*(np.full(3, max(sigma, _LEAST_SIGMA)) for sigma in (sigma_m, np.radians(sigma_deg))))
     images = _grey(ref_image, "ref_image"), _grey(src_image, "src_image")
     poses = _pose(ref_pose, sigmas, "ref_pose"), _pose(src_pose, sigmas, "src_pose")
-    pair = _ImagePair(images, _camera(camera, images), poses, choices or _Choices())
+    pair = _ImagePair(images, _camera(camera, images), poses, choices or _PairChoices())
     found = pair.find_depths(spacing_px) if pair.baseline_m > 0.0 else None
     if pair.baseline_m > 0.0 and not (found and found.is_confirmed):
         _check_conventions(pair)
@@ -194,7 +194,7 @@ class _ImagePair:
     images: tuple[Bytes, Bytes]
     camera: Camera
     poses: tuple[MeasuredPose, MeasuredPose]
-    choices: _Choices
+    choices: _PairChoices
 
     @property
     def baseline_m(self) -> float:

@@ -30,7 +30,7 @@ from epitransfer.pipeline.example.flight import (
     FEWEST_FRAMES,
     LEVER_ARM_M,
     READOUT_S,
-    FlightErrors,
+    PlantedErrors,
     PoseNoise,
     Trajectory,
     frame_id,
@@ -209,7 +209,7 @@ class SyntheticFlight:
 
     @classmethod
     def simulate(
-        cls, folder: Path, site: Site, camera: Camera, true_poses: Trajectory, errors: FlightErrors
+        cls, folder: Path, site: Site, camera: Camera, true_poses: Trajectory, errors: PlantedErrors
     ) -> SyntheticFlight:
         """A flight with the errors of its log, its lens file and its shutter."""
         noise = CONSUMER_DRONE if errors.drift else replace(CONSUMER_DRONE, drift_m=0.0)
@@ -271,7 +271,7 @@ def write_example(
     seed: int = 7,
     jobs: int = 1,
     camera: Camera = CAMERA,
-    errors: FlightErrors = ALL_ERRORS,
+    errors: PlantedErrors = ALL_ERRORS,
 ) -> ExampleSummary:
     """Writes the example; the folder appears complete or not at all, with the same bytes for any number of jobs."""
     _check_numbers(frames, seed, jobs)

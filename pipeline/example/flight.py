@@ -27,7 +27,7 @@ _SIDEWAYS_START_M = (6.0, -22.0)
 
 
 @dataclass(frozen=True, slots=True)
-class FlightErrors:
+class PlantedErrors:
     """The errors of real flights that a synthetic flight has beside the noise of its poses."""
 
     lens: bool = True  # the calibration in the photos and files differs from the true lens
@@ -35,7 +35,7 @@ class FlightErrors:
     shutter: bool = True  # rows are exposed one after the other, while the drone flies
 
 
-ALL_ERRORS, NO_ERRORS = FlightErrors(), FlightErrors(lens=False, drift=False, shutter=False)
+ALL_ERRORS, NO_ERRORS = PlantedErrors(), PlantedErrors(lens=False, drift=False, shutter=False)
 # Time from the exposure of the first row to that of the last.
 READOUT_S = 0.027
 

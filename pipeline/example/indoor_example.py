@@ -24,7 +24,7 @@ from epitransfer.pipeline.example.photos import QUALITY
 from epitransfer.pipeline.example.renderer import Renderer, Shader, add_sensor_noise, camera_rays
 from epitransfer.pipeline.example.site import ORIGIN, Site, Terrain
 from epitransfer.pipeline.example.solids import Building, Pole, Room, Solid
-from epitransfer.pipeline.example.surfaces import Cells, Panels, Surface, octaves
+from epitransfer.pipeline.example.surfaces import Cells, Material, Panels, octaves
 from epitransfer.pipeline.inputs.readers.flight_log import NS_PER_S
 
 WIDTH_M, DEPTH_M, HEIGHT_M = 12.0, 9.0, 4.0
@@ -47,12 +47,12 @@ _POSTERS = Panels(
     size_m=(0.85, 0.85), smallest_m=(0.2, 0.2), largest_m=(0.4, 0.4), share=0.55, check_m=0.08, spread=0.6,
     colours=((135.0, 125.0, 130.0), (215.0, 215.0, 215.0)),
 )  # fmt: skip
-_WALL = Surface((166.0, 163.0, 150.0), noise=((_FINE_M, 0.05),), panels=_POSTERS)
+_WALL = Material((166.0, 163.0, 150.0), noise=((_FINE_M, 0.05),), panels=_POSTERS)
 _TILES = Cells((0.6, 0.6), joint_m=0.008, joint=-0.45, spread=0.1)
-_FLOOR = Surface((128.0, 122.0, 116.0), noise=((_FINE_M, 0.055),), cells=_TILES)
+_FLOOR = Material((128.0, 122.0, 116.0), noise=((_FINE_M, 0.055),), cells=_TILES)
 _CEILING = replace(_FLOOR, colour=(196.0, 196.0, 192.0))
-_PILLAR = Surface((150.0, 148.0, 144.0), noise=((_FINE_M, 0.07),), cells=Cells((0.0, 0.8), joint_m=0.1, joint=-0.3))
-_CARTON = Surface((0.0, 0.0, 0.0), noise=((_FINE_M, 0.07),), cells=Cells((0.5, 0.0), joint_m=0.03, joint=0.35))
+_PILLAR = Material((150.0, 148.0, 144.0), noise=((_FINE_M, 0.07),), cells=Cells((0.0, 0.8), joint_m=0.1, joint=-0.3))
+_CARTON = Material((0.0, 0.0, 0.0), noise=((_FINE_M, 0.07),), cells=Cells((0.5, 0.0), joint_m=0.03, joint=0.35))
 _CARTONS = (
     *((168.0, 128.0, 86.0), (108.0, 126.0, 140.0), (150.0, 96.0, 80.0)),
     *((128.0, 138.0, 104.0), (182.0, 166.0, 120.0)),

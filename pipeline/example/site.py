@@ -12,7 +12,7 @@ from epitransfer.pipeline.core.geodesy.enu import EnuFrame
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints, plain
 from epitransfer.pipeline.example.render_kernels import BUNDLE, fill_ground_hits, fill_terrain, keep_nearer_hits
 from epitransfer.pipeline.example.solids import Building, Pole, Solid, dot, length, squared_distance_to_line
-from epitransfer.pipeline.example.surfaces import Cells, Panels, Surface, octaves
+from epitransfer.pipeline.example.surfaces import Cells, Material, Panels, octaves
 
 # Rays longer than this end in the sky.
 HORIZON_M = 3000.0
@@ -69,8 +69,8 @@ class Terrain:
         half_m: tuple[float, float],
         turn_deg: float,
         height_m: float,
-        side: Surface,
-        top: Surface,
+        side: Material,
+        top: Material,
     ) -> Building:
         """A building on the ground, `at_m` forward and right of the flight's start.
 
@@ -132,12 +132,12 @@ class RayHits:
 
 
 @dataclass(frozen=True, slots=True)
-class Area:
+class GroundPatch:
     """A rectangle on the ground with another surface, on the axes of the flight."""
 
     forward_m: tuple[float, float]
     right_m: tuple[float, float]
-    surface: Surface
+    surface: Material
     turn_rad: float = 0.0  # angle of its texture
     soft_m: float = 0.0  # width of its edge
 
@@ -149,8 +149,8 @@ class Site:
     frame: EnuFrame
     terrain: Terrain
     solids: tuple[Solid, ...]
-    ground: Surface
-    areas: tuple[Area, ...]  # parts of the ground that look different, each above the ones before it
+    ground: Material
+    areas: tuple[GroundPatch, ...]  # parts of the ground that look different, each above the ones before it
     control_in_enu_m: Floats  # (k, 3) centres of the painted control points
     seed: int  # seed of its shapes and textures
     to_light: Floats = field(default_factory=lambda: TO_SUN)  # (3,) unit vector to the sun or the lamps, ENU
@@ -226,14 +226,14 @@ _CONTROL_POINTS = ((53.0, -37.5), (53.0, 2.0), (60.0, 46.0), (75.0, -37.5), (92.
 
 FINE_M = octaves(0.05, 10)
 _WALL_M = octaves(0.025, 9)
-_MEADOW = Surface((156.0, 130.0, 98.0), noise=((FINE_M, 0.10), ((6.0, 13.0, 28.0), 0.05)), spots=(92.0, 112.0, 62.0))
-_ASPHALT = Surface((112.0, 111.0, 114.0), noise=((FINE_M, 0.06),))
+_MEADOW = Material((156.0, 130.0, 98.0), noise=((FINE_M, 0.10), ((6.0, 13.0, 28.0), 0.05)), spots=(92.0, 112.0, 62.0))
+_ASPHALT = Material((112.0, 111.0, 114.0), noise=((FINE_M, 0.06),))
 _ANY = (-np.inf, np.inf)
 _ROADS = (
-    Area(_ANY, (4.0, 10.0), _ASPHALT),
-    Area((80.0, 86.0), _ANY, _ASPHALT),
-    Area(_ANY, (6.92, 7.08), replace(_ASPHALT, cells=Cells((0.0, 6.0), joint_m=1.0, joint=0.95))),
-    Area((82.92, 83.08), _ANY, replace(_ASPHALT, cells=Cells((6.0, 0.0), joint_m=1.0, joint=0.95))),
+    GroundPatch(_ANY, (4.0, 10.0), _ASPHALT),
+    GroundPatch((80.0, 86.0), _ANY, _ASPHALT),
+    GroundPatch(_ANY, (6.92, 7.08), replace(_ASPHALT, cells=Cells((0.0, 6.0), joint_m=1.0, joint=0.95))),
+    GroundPatch((82.92, 83.08), _ANY, replace(_ASPHALT, cells=Cells((6.0, 0.0), joint_m=1.0, joint=0.95))),
 )
 _WALLS = (
     *((186.0, 160.0, 130.0), (158.0, 96.0, 78.0), (198.0, 190.0, 176.0)),
@@ -244,15 +244,15 @@ _WINDOWS = Panels(
     size_m=(2.7, 3.0), smallest_m=(0.5, 0.8), largest_m=(0.8, 0.8), share=0.88, spread=0.3, frame_m=0.1,
     colours=((52.0, 62.0, 78.0), (178.0, 176.0, 171.0)),
 )  # fmt: skip
-_WALL = Surface(
+_WALL = Material(
     (0.0, 0.0, 0.0), noise=((_WALL_M, 0.075),), cells=Cells((0.0, 3.0), joint_m=0.12, joint=0.25), panels=_WINDOWS
 )
 _HATCHES = Panels(
     size_m=(2.2, 2.2), smallest_m=(0.35, 0.35), largest_m=(0.75, 0.75), share=0.28, spread=0.5,
     colours=((110.0, 106.0, 102.0), (168.0, 166.0, 162.0)),
 )  # fmt: skip
-_ROOF = Surface((0.0, 0.0, 0.0), noise=((_WALL_M, 0.08),), panels=_HATCHES, rim_m=0.3)
-_POLE = Surface((150.0, 140.0, 126.0), noise=((_WALL_M[:7], 0.12),))
+_ROOF = Material((0.0, 0.0, 0.0), noise=((_WALL_M, 0.08),), panels=_HATCHES, rim_m=0.3)
+_POLE = Material((150.0, 140.0, 126.0), noise=((_WALL_M[:7], 0.12),))
 _STRIPED_POLE = replace(_POLE, cells=Cells((0.0, 2.0), joint_m=0.5, joint=-0.4))
 
 

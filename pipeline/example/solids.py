@@ -9,7 +9,7 @@ import numpy as np
 
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints, plain
 from epitransfer.pipeline.example.render_kernels import TINY, fill_box_hits
-from epitransfer.pipeline.example.surfaces import PLAIN, Surface
+from epitransfer.pipeline.example.surfaces import PLAIN, Material
 
 
 def dot(a: Floats, b: Floats) -> Floats:
@@ -55,8 +55,8 @@ class Building:
     heading_rad: float  # of the length, clockwise from north
     floor_m: float  # up of the lower face, below the ground
     roof_m: float  # up of the flat roof
-    side: Surface = PLAIN
-    top: Surface = PLAIN
+    side: Material = PLAIN
+    top: Material = PLAIN
     las_class: ClassVar[int] = 6
 
     @property
@@ -130,8 +130,8 @@ class Pole:
     radius_m: float  # of the cylinder
     floor_m: float  # up of the lower end, below the ground
     top_m: float  # up of the upper end
-    side: Surface = PLAIN
-    top: Surface = PLAIN
+    side: Material = PLAIN
+    top: Material = PLAIN
     las_class: ClassVar[int] = 64
 
     @property

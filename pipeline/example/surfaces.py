@@ -150,7 +150,7 @@ _SPOT_WEIGHTS = (0.25, 0.7)
 
 
 @dataclass(frozen=True, slots=True)
-class Surface:
+class Material:
     """What a surface looks like."""
 
     colour: Colour  # RGB in full light, 0..255
@@ -192,7 +192,7 @@ class Surface:
         return colour
 
 
-PLAIN = Surface((150.0, 150.0, 150.0))
+PLAIN = Material((150.0, 150.0, 150.0))
 
 
 def octaves(finest_m: float, count: int) -> tuple[float, ...]:

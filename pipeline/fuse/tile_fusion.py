@@ -51,7 +51,7 @@ _SAMPLE_TRACKS = 500
 
 
 @dataclass(frozen=True, slots=True)
-class FusedPoints:
+class FusedTracks:
     """One row per track."""
 
     xyz: Floats  # (m, 3) in the dataset's CRS
@@ -65,7 +65,7 @@ class FusedPoints:
     sigma_shape_m: Floats | float = np.nan  # (m,) of the height, without the datum of the map
 
 
-def fuse_tracks(observed: DepthObservations, track: Ints, own: Floats | None, errors: PoseCovariances) -> FusedPoints:
+def fuse_tracks(observed: DepthObservations, track: Ints, own: Floats | None, errors: PoseCovariances) -> FusedTracks:
     """Computes the weighted mean of each track.
 
     Weights are scalars: with inverse covariance matrices, the mean of two long, nearly parallel ellipsoids may lie
@@ -91,7 +91,7 @@ def fuse_tracks(observed: DepthObservations, track: Ints, own: Floats | None, er
     covariance += of_patch[:, :, None] * of_patch[:, None]
     covariance[:, 2, 2] += uneven_m2
     shape_m2 = covariance[:, 2, 2] - of_datum_m2
-    return FusedPoints(
+    return FusedTracks(
         sum_by_group(observed.xyz * weight[:, None], track),
         covariance,
         np.sqrt(local_m2),
@@ -175,7 +175,7 @@ class _Occlusions:
     to_seen: Floats  # (n, 3) m from the frame, ENU
 
 
-def free_space_violations(observed: DepthObservations, track: Ints, merged: FusedPoints, scene: FusionInputs) -> Bools:
+def free_space_violations(observed: DepthObservations, track: Ints, merged: FusedTracks, scene: FusionInputs) -> Bools:
     """Finds points (m,) that more frames look through than observe."""
     p_in_enu = scene.transform.enu_from_crs(merged.xyz).T.copy()
     # Each observation shows its track in ref and in src.
@@ -208,7 +208,7 @@ def _find_occlusions(p_in_enu: Floats, placed: CameraPose, camera: Camera, pixel
 
 
 def _significant_occlusions(
-    claims: _Occlusions, observed: DepthObservations, merged: FusedPoints, scene: FusionInputs, name: str
+    claims: _Occlusions, observed: DepthObservations, merged: FusedTracks, scene: FusionInputs, name: str
 ) -> Bools:
     """Whether the gap exceeds both errors, and the point's position in the image is accurate."""
     frame = scene.flight.pose_covariances.index[name]
@@ -376,7 +376,7 @@ def _fuse_strip(
     return points, seen, FusionCounts(**counts)
 
 
-def _add_depth_error(merged: FusedPoints, observed: DepthObservations, sigma: Floats) -> FusedPoints:
+def _add_depth_error(merged: FusedTracks, observed: DepthObservations, sigma: Floats) -> FusedTracks:
     """Adds a local error along each point's best line of sight; `sigma` (m,) is a share of its depth."""
     error_m = observed.sight[merged.best] * (sigma * observed.depth_m[merged.best])[:, None]
     return replace(
@@ -446,7 +446,7 @@ def _count_baselines(joined: _TrackedObservations, scene: FusionInputs) -> Ints:
 
 
 def _is_drifting(
-    joined: _TrackedObservations, merged: FusedPoints, scene: FusionInputs, options: DriftOptions
+    joined: _TrackedObservations, merged: FusedTracks, scene: FusionInputs, options: DriftOptions
 ) -> Bools:
     """Whether the points lie on a surface that drifts."""
     observed, best = joined.observed, merged.best
@@ -462,7 +462,7 @@ def _is_drifting(
 def _observations_table(
     scene: FusionInputs,
     joined: _TrackedObservations,
-    merged: FusedPoints,
+    merged: FusedTracks,
     evidence_sigma: Floats,
     rows: Ints,
     tile: str,
@@ -501,7 +501,7 @@ def _measure_depths(scene: FusionInputs, frames: Ints, enu_m: Floats, pixels: Fl
 
 
 def _table(
-    scene: FusionInputs, observed: DepthObservations, merged: FusedPoints, rows: AnyArray, quality: Ints, tile: str
+    scene: FusionInputs, observed: DepthObservations, merged: FusedTracks, rows: AnyArray, quality: Ints, tile: str
 ) -> pa.Table:
     best = merged.best[rows]
     covariance = merged.covariance[rows]

@@ -70,7 +70,7 @@ from epitransfer.pipeline.inputs.readers.photos.video import describe_video
 from epitransfer.pipeline.inputs.readers.table_kinds import TEXT_SUFFIXES, TableKind, find_table_kind
 from epitransfer.pipeline.inputs.readers.text.control_points import GcpList
 from epitransfer.pipeline.inputs.readers.text.known_lengths import load_lengths
-from epitransfer.pipeline.inputs.readers.text.survey_points import Survey, load_survey
+from epitransfer.pipeline.inputs.readers.text.survey_points import SurveyList, load_survey
 from epitransfer.pipeline.inputs.readers.unused_files import list_unused_columns, list_unused_files
 from epitransfer.pipeline.inputs.readers.video_recording import subtitles_inside
 
@@ -276,7 +276,7 @@ def _describe_text(reader: _LogReader, location: str) -> dict[str, Any]:
     except (InputError, MissingInformationError):
         if not location.lower().endswith(TEXT_SUFFIXES) or (kind := find_table_kind(location)) is None:
             raise
-    listed: Survey | GcpList
+    listed: SurveyList | GcpList
     if kind is TableKind.LENGTHS:
         found = load_lengths(location)
         listed = found.marks

@@ -35,7 +35,7 @@ from epitransfer.pipeline.ingest.orientation.lens_revision import OrientedFlight
 from epitransfer.pipeline.ingest.orientation.oriented_tables import describe_model
 from epitransfer.pipeline.ingest.orientation.placement import Similarity
 from epitransfer.pipeline.ingest.orientation.survey_placement import (
-    SurveyFit,
+    ControlPlacement,
     TooFewPointsError,
     fit_survey,
     too_few_points_error,
@@ -156,7 +156,7 @@ def _fit_lengths(site: KnownSite, model: FreeModel, distances: str | Sequence[An
 
 @dataclass(frozen=True, slots=True)
 class _FittedControl:
-    fit: SurveyFit
+    fit: ControlPlacement
     facts: IngestFacts  # With an origin, unless the list is in a site's own grid
     datum: RecordedDatum | None
     is_site: bool

@@ -13,7 +13,7 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_valida
 from epitransfer.pipeline.core.facts import NO_FIT, FlownCoverage, RunFacts
 from epitransfer.pipeline.core.progress import list_first, pluralize
 from epitransfer.pipeline.quality.acceptance import Acceptance, Criterion
-from epitransfer.pipeline.quality.assessment import Assessment, Evidence, assess
+from epitransfer.pipeline.quality.assessment import Assessment, FigureSource, assess
 from epitransfer.pipeline.quality.checkpoints import (
     BOTH_CAUSES,
     find_far_checkpoints,
@@ -168,7 +168,7 @@ def _explain_figure(facts: RunFacts, figure: GateFigure, name: str, limit_m: flo
     largest, tightest = figure.largest, figure.tightest
     if largest and (largest.value_m > limit_m or largest.value_m == figure.value_m):
         finding = f"is {_format_beside(largest.value_m, limit_m)} m, {_describe_measurement(largest)}"
-        far = find_far_checkpoints(facts) if largest.source is Evidence.CHECKPOINTS else {}
+        far = find_far_checkpoints(facts) if largest.source is FigureSource.CHECKPOINTS else {}
         if not far:
             return finding, _IMPROVE
         names = list_first(label_far_checkpoints(far.items()), _MOST_NAMES)
@@ -188,7 +188,7 @@ def _explain_figure(facts: RunFacts, figure: GateFigure, name: str, limit_m: flo
 
 def _describe_measurement(bound: ErrorBound) -> str:
     text = "measured against the reference"
-    if bound.source is Evidence.CHECKPOINTS:
+    if bound.source is FigureSource.CHECKPOINTS:
         text = f"measured at {pluralize(bound.checkpoints, 'checkpoint')}"
     if bound.spans_map:
         return text
@@ -197,7 +197,7 @@ def _describe_measurement(bound: ErrorBound) -> str:
 
 
 def _suggest_precision(bound: ErrorBound, name: str, limit_m: float) -> str:
-    if bound.source is Evidence.REFERENCE:
+    if bound.source is FigureSource.REFERENCE:
         better = "a denser reference" if name == "within" else "checkpoints all round the site"
         return f"{better} may show {_ERRORS[name]} more precisely"
     needed = bound.count_needed_checkpoints(limit_m)

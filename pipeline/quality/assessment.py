@@ -35,7 +35,7 @@ from epitransfer.pipeline.quality.rounding import format_bound, format_estimate,
 from epitransfer.pipeline.quality.verdict import is_unusable, judge_run
 
 
-class Evidence(StrEnum):
+class FigureSource(StrEnum):
     """Where a figure comes from."""
 
     CHECKPOINTS = "checkpoints"
@@ -48,7 +48,7 @@ class ErrorFigure:
     """A length in the unit of the map, or a share."""
 
     value: float
-    source: Evidence
+    source: FigureSource
     sigma: float | None = None  # of the value itself, where it is known; without the error of the reference
     is_share: bool = False
     coverage: float | None = None  # the share of the points, or of the matches, at which a reference measured it
@@ -60,7 +60,7 @@ class ErrorFigure:
             return format_share(size) if self.is_share else format_metres(size)
         factor, unit = (100.0, "%") if self.is_share else (1.0, "m")
         # An RMSE is never zero, however few checkpoints give it.
-        if self.source is not Evidence.CHECKPOINTS and (bound := format_bound(factor * size, factor * self.sigma)):
+        if self.source is not FigureSource.CHECKPOINTS and (bound := format_bound(factor * size, factor * self.sigma)):
             return f"under {bound} {unit}"
         return f"{format_estimate(factor * size, factor * self.sigma)} {unit}"
 
@@ -109,11 +109,11 @@ class Assessment:
 
     def describe_source(self, figure: ErrorFigure) -> str:
         """Whether one of the figures was measured, and how."""
-        if figure.source is Evidence.CHECKPOINTS:
+        if figure.source is FigureSource.CHECKPOINTS:
             return f"measured at {pluralize(self.checkpoints, 'checkpoint')}"
         if figure.coverage is not None and figure.coverage < LEAST_SCORED:
             return f"measured against the reference on {format_share(figure.coverage)} of the map"
-        return "measured against the reference" if figure.source is Evidence.REFERENCE else "predicted"
+        return "measured against the reference" if figure.source is FigureSource.REFERENCE else "predicted"
 
 
 _Figures = dict[str, ErrorFigure]
@@ -180,7 +180,7 @@ def _predict(facts: RunFacts, expected: MapAccuracy) -> _Figures:
     # A map without a unit has no scale that could be wrong.
     shares = {"scale": expected.scale, "depth": expected.depth} if facts.ingest.has_unit else {}
     return {
-        name: ErrorFigure(value, Evidence.PREDICTION, is_share=name in shares)
+        name: ErrorFigure(value, FigureSource.PREDICTION, is_share=name in shares)
         for name, value in (values | shares).items()
         if value is not None
     }
@@ -198,7 +198,7 @@ def _select_shown(figures: _Figures, kind: ReferenceKind) -> _Figures:
 
 def _measure_plan(score: ScoreFacts) -> _Figures:
     registered = score.registration or MapRegistration()
-    measure = partial(ErrorFigure, source=Evidence.REFERENCE, coverage=score.scored_share)
+    measure = partial(ErrorFigure, source=FigureSource.REFERENCE, coverage=score.scored_share)
     figures = {}
     if level := registered.horizontal_m:
         figures["horizontal"] = measure(level.value, sigma=level.sigma)
@@ -210,7 +210,9 @@ def _measure_plan(score: ScoreFacts) -> _Figures:
 def _measure_heights(facts: RunFacts) -> _Figures:
     score = facts.score
     registered = score.registration or MapRegistration()
-    measure = partial(ErrorFigure, source=Evidence.REFERENCE, coverage=registered.measured_share or score.scored_share)
+    measure = partial(
+        ErrorFigure, source=FigureSource.REFERENCE, coverage=registered.measured_share or score.scored_share
+    )
     figures = {}
     if (shape_m := registered.without_datum_m) is not None:
         figures["shape"] = measure(shape_m)
@@ -231,7 +233,7 @@ def _measure_heights(facts: RunFacts) -> _Figures:
 
 def _measure_depths(facts: RunFacts) -> _Figures:
     score = facts.score
-    measure = partial(ErrorFigure, source=Evidence.REFERENCE, is_share=True, coverage=score.measured_depths_share)
+    measure = partial(ErrorFigure, source=FigureSource.REFERENCE, is_share=True, coverage=score.measured_depths_share)
     checks = {"depth": score.depth, "relative_depth": score.relative_depth}
     figures = {name: measure(check.measured) for name, check in checks.items() if check}
     if score.depth_scale and has_known_focal_length(facts):
@@ -241,7 +243,7 @@ def _measure_depths(facts: RunFacts) -> _Figures:
 
 def _only_confirms(measured: ErrorFigure, predicted: ErrorFigure | None) -> bool:
     """Whether a reference is too rough to show an error as small as the predicted one, and shows none."""
-    if predicted is None or measured.source is not Evidence.REFERENCE:
+    if predicted is None or measured.source is not FigureSource.REFERENCE:
         return False
     return max(predicted.value, measured.value / 2.0) < (measured.sigma or 0.0)
 
@@ -270,5 +272,5 @@ def _measure_by_checkpoints(checked: CheckpointErrors, others: _Figures, referen
         # A few checkpoints may be right by chance, so the larger figure gives their sigma.
         if other and math.hypot(other.sigma or 0.0, of_reference_m) < share * max(rmse_m, other.value):
             continue
-        figures[name] = ErrorFigure(rmse_m, Evidence.CHECKPOINTS, share * rmse_m)
+        figures[name] = ErrorFigure(rmse_m, FigureSource.CHECKPOINTS, share * rmse_m)
     return _select_shown(figures, CHECKPOINTS)

@@ -15,7 +15,7 @@ from operator import attrgetter
 import numpy as np
 
 from epitransfer.pipeline.core.facts import CheckpointErrors, MapPart, MapRegistration, RunFacts, SurveyError
-from epitransfer.pipeline.quality.assessment import Assessment, ErrorFigure, Evidence, measure_by_reference
+from epitransfer.pipeline.quality.assessment import Assessment, ErrorFigure, FigureSource, measure_by_reference
 from epitransfer.pipeline.quality.checkpoints import list_open_points
 from epitransfer.pipeline.quality.rounding import format_bound
 from epitransfer.pipeline.quality.span import (
@@ -41,7 +41,7 @@ _Places = Mapping[str, Sequence[float]]
 class ErrorBound:
     """What one source says about one error of a map."""
 
-    source: Evidence
+    source: FigureSource
     value_m: float
     upper_m: float
     span: float = 1.0  # the share of the map that it speaks for; of a map in parts, the least of any part
@@ -113,7 +113,7 @@ def _bound_by_reference(facts: RunFacts, name: str) -> Iterator[ErrorBound]:
         upper_m = (
             max(upper_m, math.hypot(_add_sigmas(figures["height_shift"]), within_m)) if name in _AXES else within_m
         )
-    yield ErrorBound(Evidence.REFERENCE, figure.value, upper_m, span)
+    yield ErrorBound(FigureSource.REFERENCE, figure.value, upper_m, span)
 
 
 def _add_sigmas(figure: ErrorFigure) -> float:
@@ -135,7 +135,7 @@ def bound_by_checkpoints(facts: RunFacts, checked: CheckpointErrors, places_m: _
         rmse_m = (
             _measure_rmse(points, name) if points else checked.rmse_h_m if name == "horizontal" else checked.rmse_v_m
         )
-        return ErrorBound(Evidence.CHECKPOINTS, rmse_m, math.inf, 0.0, len(points) or checked.n)
+        return ErrorBound(FigureSource.CHECKPOINTS, rmse_m, math.inf, 0.0, len(points) or checked.n)
     on_parts = _assign_to_parts(points, places_m, parts)
     bounds = [_bound_part(some, places_m, part, name) for part, some in zip(parts, on_parts, strict=True) if some]
     worst = max(bounds, key=attrgetter("value_m"))
@@ -166,7 +166,7 @@ def _bound_part(points: Sequence[SurveyError], places_m: _Places, part: MapPart,
     upper_m = rmse_m * _find_chance_factor(len(points))
     if span >= LEAST_SPAN:
         upper_m *= measure_extrapolation(measured, mapped)
-    return ErrorBound(Evidence.CHECKPOINTS, rmse_m, upper_m, span, len(points))
+    return ErrorBound(FigureSource.CHECKPOINTS, rmse_m, upper_m, span, len(points))
 
 
 def _measure_rmse(points: Sequence[SurveyError], name: str) -> float:

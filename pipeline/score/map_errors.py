@@ -11,7 +11,9 @@ from scipy.spatial import KDTree
 
 from epitransfer.pipeline.core.facts import Estimate, MapRegistration, RemainingErrors, RoughConversion
 from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.robust_fit import fit_most, geman_mcclure
 from epitransfer.pipeline.quality.span import LEAST_SPAN, SURFACE_MARGIN, measure_span
+from epitransfer.pipeline.refine.control.reference_surface import PLANE_ROUNDS
 from epitransfer.pipeline.refine.control.registration import (
     ABOUT_EAST,
     ABOUT_NORTH,
@@ -24,11 +26,14 @@ from epitransfer.pipeline.refine.control.registration import (
     Registration,
 )
 from epitransfer.pipeline.refine.control.surface_errors import similarity_terms
-from epitransfer.pipeline.refine.control.surface_shift import SAMPLE_POINTS
-from epitransfer.pipeline.score.doming import measure_dome
+from epitransfer.pipeline.refine.control.surface_shift import SAMPLE_POINTS, quadratic_terms
 from epitransfer.pipeline.score.error_checks import FEWEST_ERRORS, ONE_SIGMA_SHARE, check_errors
 from epitransfer.pipeline.score.metrics import describe_errors
 from epitransfer.pipeline.score.within_bound import bound_within_error
+
+_RIM_SHARE = 0.05  # of the points, the farthest from the middle
+_SECTORS = 8  # neighbours share errors, so whole sectors are left out in turn
+_CURVED = slice(3, 6)  # of the terms of a quadratic
 
 # A parameter is determined if its sigma moves the points by less than this share of the distance of the scene.
 # Plain GNSS does about as well, and planes and edges are found no farther away.
@@ -164,7 +169,7 @@ def _measure_shape(found: Registration) -> MapRegistration:
         without_datum_m=measure(found.shape_m),
         local_m=measure(_list_local_errors(found)),
         outlier_share=found.outlier_share,
-        dome_m=measure_dome(found.around_m[found.measured_rows], found.shape_m),
+        dome_m=_measure_dome(found.around_m[found.measured_rows], found.shape_m),
     )
 
 
@@ -201,3 +206,27 @@ def _measure_movement(found: Registration, parameters: Sequence[int], axes: Sequ
     drawn = np.random.default_rng(0).multivariate_normal(values, covariance, _DRAWS, method="cholesky")
     drawn_m = np.median(np.linalg.norm(gains[:: 1 + len(gains) // SAMPLE_POINTS] @ drawn.T, axis=1), axis=0)
     return Estimate(value=moved_m, sigma=float(np.sqrt(np.mean((drawn_m - moved_m) ** 2))))
+
+
+def _measure_dome(points: Floats, errors_m: Floats) -> Estimate:
+    """By how much the height errors (n,) in the middle of points (n, 3) exceed those at their rim, m.
+
+    It is a robust quadratic, with a block jackknife for its sigma.
+    """
+    east, north, up = (points - points.mean(axis=0)).T
+    terms = np.column_stack(quadratic_terms(east, north))
+    # A wrong focal length stretches houses and hills, which is no dome.
+    relief_m = up - errors_m
+    relief_m -= terms @ np.linalg.lstsq(terms, relief_m)[0]
+    design = np.column_stack([terms, relief_m])
+    radius_m = np.hypot(east, north)
+    is_on_rim = radius_m >= np.quantile(radius_m, 1.0 - _RIM_SHARE)
+    at_rim = terms[is_on_rim, _CURVED].mean(axis=0)
+
+    heights_m = []
+    for sector in np.array_split(np.argsort(np.arctan2(north, east)), _SECTORS):
+        rows = np.delete(np.arange(len(points)), sector)
+        factors = fit_most(design[rows], errors_m[rows], geman_mcclure, PLANE_ROUNDS)
+        heights_m.append(-at_rim @ factors[_CURVED])
+    sigma_m = np.sqrt(_SECTORS - 1) * np.std(heights_m)
+    return Estimate(value=float(np.mean(heights_m)), sigma=float(sigma_m))

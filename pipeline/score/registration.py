@@ -20,9 +20,11 @@ from epitransfer.pipeline.core.facts import (
 )
 from epitransfer.pipeline.core.geodesy.crs import CrsTransform, MetricTransform, output_transform
 from epitransfer.pipeline.core.geodesy.map_datum import MapDatum
+from epitransfer.pipeline.core.geodesy.vertical_datums import ELLIPSOIDAL, Geoid, is_orthometric, parse_height_datum
 from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Floats
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.refine.control.checkpoints import ReferenceShift
+from epitransfer.pipeline.refine.control.limits import OUTLIER_SIGMAS
 from epitransfer.pipeline.refine.control.open_ground import OpenGround
 from epitransfer.pipeline.refine.control.reference_kinds import decide_kind, is_open_site
 from epitransfer.pipeline.refine.control.reference_surface import FEWEST_POINTS, ReferenceSurface, SurveyTraits
@@ -31,14 +33,17 @@ from epitransfer.pipeline.refine.control.registration import (
 )
 from epitransfer.pipeline.refine.control.survey_errors import is_coarse
 from epitransfer.pipeline.score.cloud_comparison import CloudScoring, FusedPointIndex
-from epitransfer.pipeline.score.height_gap import explain_gap, hides_errors
 from epitransfer.pipeline.score.lidar_store import LidarSurvey
 from epitransfer.pipeline.score.map_errors import leave_unregistered
+from epitransfer.pipeline.score.metrics import GROSS_SHARE
 from epitransfer.pipeline.score.point_fits import MOST_POINTS, MapPoints, RegisteredMap, fit_points
 from epitransfer.pipeline.score.reference import DepthImages, FrameView, LidarReference
 from epitransfer.pipeline.score.relative_errors import PredictedParts
 from epitransfer.pipeline.score.return_classes import has_only_ground, list_false_ground
 from epitransfer.pipeline.score.tile_contents import measure_cell_m
+
+# Barometers and plain GNSS are some metres off. So smaller differences need no other cause.
+_RECEIVER_M = 5.0
 
 # So many returns give the rough height of a map.
 _ROUGH_RETURNS = 100_000
@@ -162,7 +167,39 @@ def join_heights(
         errors = registered.errors | MapRegistration(up_m=None)
         return ScoreFacts(height_removed_m=gap_m, height_zero=zero, registration=errors)
     sigma_m = float(np.sqrt(np.median([view.covariance[5, 5] for view in views]) + above_sigma_m**2))
-    if not hides_errors(gap_m, sigma_m, reference.area.distance_m):
+    if not _hides_errors(gap_m, sigma_m, reference.area.distance_m):
         return ScoreFacts()
-    cause = explain_gap(gap_m, survey, None if facts.map_datum or shift else delivered.stated_height_datum)
+    cause = _explain_gap(gap_m, survey, None if facts.map_datum or shift else delivered.stated_height_datum)
     return ScoreFacts(height_removed_m=gap_m, height_gap_cause=cause)
+
+
+def _hides_errors(above_m: float, sigma_m: float, distance_m: float) -> bool:
+    """Whether a map, whose height has this sigma, lies so far above a survey that the scores would show only that."""
+    # With a larger share of the distance, every depth would be a gross error.
+    return abs(above_m) > min(max(_RECEIVER_M, OUTLIER_SIGMAS * sigma_m), GROSS_SHARE * distance_m)
+
+
+def _explain_gap(above_m: float, survey: LidarSurvey, log_setting: str | None) -> str:
+    """The likely cause, as a part of a sentence. `log_setting` is `ingest.height_datum`; None for a tied map."""
+    transform = next(iter(survey.transforms().values()))
+    if abs(above_m) < _RECEIVER_M or not isinstance(transform, CrsTransform):
+        return "the error of the drone's receiver"
+    geoid = transform.geoids[0] if transform.geoids else Geoid.from_setting(None, "egm96")
+    undulation_m = float(geoid.undulation(transform.frame.latitude_deg, transform.frame.longitude_deg))
+    # Each with its datum, and by how much its heights would be too high.
+    suspects = {"score.lidar_height_datum": (transform.crs_datum, -above_m)}
+    if log_setting and log_setting != "auto":
+        suspects["ingest.height_datum"] = parse_height_datum(log_setting), above_m
+    settings = []
+    for key, (datum, too_high_m) in suspects.items():
+        other, expected_m = (ELLIPSOIDAL, undulation_m) if is_orthometric(datum) else (geoid.datum, -undulation_m)
+        if abs(too_high_m - expected_m) < _RECEIVER_M:
+            settings.append(f"--set {key}={other}")
+    if settings:
+        return (
+            f"a wrong height datum of the flight, its base station or the tiles: the geoid height is {undulation_m:.1f}"
+            f" m. If that datum is the true one, use {' or '.join(settings)}"
+        )
+    if log_setting:
+        return "the logged heights, which are often that far off without RTK; then set ingest.height_datum=unknown"
+    return "a wrong height datum or unit of the control or of the tiles"

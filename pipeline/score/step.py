@@ -92,7 +92,7 @@ class MapScore:
 
 
 @dataclass(frozen=True, slots=True)
-class _Alignment:
+class _AlignedReference:
     job: ScoringJob
     registered: RegisteredMap
     facts: ScoreFacts
@@ -109,7 +109,7 @@ def score_map(inputs: ScoreInputs, config: ScoreConfig, folder: Path, work: Work
     return score
 
 
-def _register(inputs: ScoreInputs, config: ScoreConfig) -> _Alignment:
+def _register(inputs: ScoreInputs, config: ScoreConfig) -> _AlignedReference:
     """Fits a similarity between points and reference, and gives both one zero of the heights."""
     reference = inputs.job.reference
     shift = inputs.job.shift
@@ -139,7 +139,7 @@ def _register(inputs: ScoreInputs, config: ScoreConfig) -> _Alignment:
         shift = registered.find_shift()
         shift = replace(shift, translation_m=shift.translation_m - (0.0, 0.0, facts.height_removed_m))
     job = _align_job(replace(inputs.job, reference=reference, shift=shift), registered, facts, inputs.views)
-    return _Alignment(job, registered, facts)
+    return _AlignedReference(job, registered, facts)
 
 
 def _align_job(
@@ -195,7 +195,7 @@ def _no_reference_error(
 
 
 def _summarise(
-    inputs: ScoreInputs, config: ScoreConfig, alignment: _Alignment, comparison: DepthComparison
+    inputs: ScoreInputs, config: ScoreConfig, alignment: _AlignedReference, comparison: DepthComparison
 ) -> MapScore:
     job = alignment.job
     frames = comparison.at_control.frames
@@ -229,7 +229,7 @@ def _summarise(
 def _list_metrics(
     inputs: ScoreInputs,
     config: ScoreConfig,
-    alignment: _Alignment,
+    alignment: _AlignedReference,
     comparison: DepthComparison,
     along_rays: ScoreFacts,
 ) -> dict[str, Any]:
@@ -255,7 +255,7 @@ def _list_metrics(
 
 
 def _describe_truth(
-    inputs: ScoreInputs, config: ScoreConfig, alignment: _Alignment, comparison: DepthComparison
+    inputs: ScoreInputs, config: ScoreConfig, alignment: _AlignedReference, comparison: DepthComparison
 ) -> dict[str, Any]:
     job = alignment.job
     source = "tiles" if inputs.account else "sweeps" if inputs.tiles else "depth images"
@@ -275,7 +275,7 @@ def _describe_truth(
     return truth
 
 
-def _measure_coverage(inputs: ScoreInputs, alignment: _Alignment, metrics: Mapping[str, Any]) -> dict[str, Any]:
+def _measure_coverage(inputs: ScoreInputs, alignment: _AlignedReference, metrics: Mapping[str, Any]) -> dict[str, Any]:
     job = alignment.job
     tiles = []
     if inputs.account and isinstance(job.reference, LidarReference):

@@ -37,12 +37,20 @@ from epitransfer.stages.engine.registry import (
     name_module,
     with_product_sections,
 )
-from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.run_folder import RunFolder, output_name
 from epitransfer.stages.engine.runner import predict_key, run_stage, stage_state
 from epitransfer.stages.engine.stage import Stage
-from epitransfer.stages.engine.stage_lines import summarize_stage
 from epitransfer.stages.engine.tasks import Job, Scheduler, Task
-from epitransfer.stages.engine.temporary_run import TemporaryRun
+
+# The fields are those of the stage's record. Other stages show the first clause of their summary.
+_LINES = {
+    "match": "{outputs[matches][rows]:,} matches",
+    "refine": "the poses fit the photos to {facts[median_epipolar_residual_after_px]:.2f} pixels",
+    "depth": "depths in {facts[mapped]} of {facts[photos]} photos",
+    "fuse": "{outputs[points][rows]:,} points",
+    "dense": "{facts[points]:,} dense points",
+    "score": "{facts[matches_with_reference]:,} of {facts[matches]:,} depths compared with the reference",
+}
 
 # Runs from before this version of ingest are archives: an export adds nothing to them.
 _INGEST_WITH_PRODUCTS = 18
@@ -172,7 +180,7 @@ class RunPlan:
                 return partial(run, stage)
             self.records[name] = self.folder.manifest["stages"][name]
             state = "unchanged, but out of date" if self.has_stale_inputs else "up to date"
-            summary = summarize_stage(name, self.records[name], is_brief=reporter.is_brief)
+            summary = _summarize_stage(name, self.records[name], is_brief=reporter.is_brief)
             reporter.print_message(f"{name:<12}{state}: {summary}")
             after()
             return None
@@ -290,7 +298,7 @@ class RunPlan:
         if options == OWN_PRODUCT and self._is_fresh(stage, base):
             return None
         if options != OWN_PRODUCT or not self.is_locked:
-            product.outcome = base = TemporaryRun(base, Path(mkdtemp(dir=self.scratch)))
+            product.outcome = base = _TemporaryRun(base, Path(mkdtemp(dir=self.scratch)))
         product.is_new = True
         self.start_workers(product.name)
 
@@ -312,7 +320,7 @@ class RunPlan:
             shared = self.configuration, self.executor, reporter, self.check_later_stages
             record = run_stage(stage, folder, *shared, starts_workers=not self.records)
         self.forecast.finish(name, record["seconds"])
-        summary = summarize_stage(name, record, is_brief=reporter.is_brief)
+        summary = _summarize_stage(name, record, is_brief=reporter.is_brief)
         reporter.print_message(f"{name:<12}{summary} ({record['seconds']:.1f} s)")
         if folder is self.folder:
             self.records[name] = record
@@ -376,3 +384,39 @@ def lock_run(
         plan.is_locked = True
         yield plan
         folder.digests.save()
+
+
+def _summarize_stage(stage: str, record: Mapping[str, Any], *, is_brief: bool) -> str:
+    """The line for the record of a stage, of any version."""
+    summary: str = record.get("summary", "")
+    if not is_brief:
+        return summary
+    try:
+        return _LINES[stage].format_map(record)
+    except (KeyError, TypeError):
+        return summary.partition("; ")[0].partition(", ")[0]
+
+
+class _TemporaryRun(RunFolder):
+    """Stages run in it as in any run folder. They read the results of `base`, which stays as it is."""
+
+    def __init__(self, base: RunFolder, scratch: Path) -> None:
+        super().__init__(base.root, shows_unused=base.shows_unused)
+        self.digests = base.digests
+        self.manifest = {"stages": {}} | base.manifest
+        self._base = base
+        self._scratch = scratch
+        self._outputs: dict[str, Path] = {}
+
+    def output_path(self, name: str) -> Path:
+        """As `RunFolder.output_path`."""
+        return self._outputs.get(name) or self._base.output_path(name)
+
+    def commit(self, stage: str, work: Path, record: dict[str, Any]) -> list[Path]:
+        """Records the outputs where they are."""
+        self._outputs |= {name: work / output_name(name) for name in record["outputs"]}
+        self.manifest = self.manifest | {"stages": self.manifest["stages"] | {stage: record}}
+        return []
+
+    def _work_folder(self, stage: str, key: str) -> Path:
+        return self._scratch / f"{stage}-{key[:16]}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -30,7 +31,6 @@ from epitransfer.stages.engine.config import (
     load_workflow,
     resolve_configuration,
 )
-from epitransfer.stages.engine.dropped_settings import describe_dropped_settings
 from epitransfer.stages.engine.estimates import Workload
 from epitransfer.stages.engine.migrations.earlier_settings import mend_stored_limits, translate_settings
 from epitransfer.stages.engine.plan import RunPlan, fit_stage, lock_run
@@ -100,7 +100,7 @@ def resolve_workflow(file: Path, by_hand: Iterable[tuple[str, Sections]] = ()) -
 def store_configuration(folder: RunFolder, configuration: Configuration) -> None:
     """Stores the settings in a locked folder. For format 1, replacing the manifest is the whole migration."""
     migrates = folder.manifest["schema"] == 1
-    if dropped := describe_dropped_settings(folder, configuration):
+    if dropped := _describe_dropped_settings(folder, configuration):
         say(f"warning: {dropped}")
     was_unused = folder.unused_stages
     folder.save_workflow(configuration.overrides, configuration.source)
@@ -436,3 +436,35 @@ def find_failures(records: Mapping[str, Any], configuration: Configuration) -> T
                 else f"see the report: epitransfer report RUN; to accept this: --set {name}.max_failed_share=1",
             )
     return None
+
+
+def _describe_dropped_settings(folder: RunFolder, configuration: Configuration) -> str:
+    """The warning; empty if nothing is lost, or if the configuration continues the stored one."""
+    if configuration.source is None:
+        return ""
+    dropped = ", ".join(_list_dropped(folder, configuration))
+    if not dropped:
+        return ""
+    if configuration.source.file:
+        name = Path(configuration.source.file).name
+        return f"{name} replaces what was set by hand; no longer set: {dropped}. To keep these, add them to {name}"
+    return (
+        f"the options replace the stored workflow; no longer set: {dropped}. "
+        "To change only a path, use --set ingest.photos=FOLDER instead"
+    )
+
+
+def _list_dropped(folder: RunFolder, configuration: Configuration) -> Iterator[str]:
+    is_file = bool(configuration.source and configuration.source.file)
+    stored, _ = translate_settings(folder.workflow)
+    # What the user has deleted from the file needs no warning.
+    of_file = folder.source.sections if is_file else {}
+    kept = json.loads(json.dumps(configuration.overrides, default=str))
+    for name, section in stored.items():
+        if is_file and not section and name not in kept and name not in of_file:
+            yield f"[{name}]"
+        for key, value in section.items():
+            new_value = kept.get(name, {}).get(key)
+            is_given_again = new_value is not None and configuration.is_by_hand(f"{name}.{key}")
+            if not is_given_again and value not in (new_value, of_file.get(name, {}).get(key)):
+                yield f"{name}.{key}={json.dumps(value)}"

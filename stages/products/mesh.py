@@ -4,17 +4,30 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from epitransfer.pipeline.core.errors import InputError, quote
 from epitransfer.pipeline.core.export_settings import OWN_PRODUCT, ProductOptions
-from epitransfer.pipeline.core.facts import MeshFacts
-from epitransfer.pipeline.core.files.layout import PRODUCTS
+from epitransfer.pipeline.core.facts import MeshFacts, require
+from epitransfer.pipeline.core.files.depth_files import depth_map_path
+from epitransfer.pipeline.core.files.layout import DENSE_DEPTH, PRODUCTS
+from epitransfer.pipeline.core.geodesy.crs import FrameTransform
+from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.products.meshes.mesh_files import save_mesh
-from epitransfer.pipeline.products.meshes.model import build_mesh
+from epitransfer.pipeline.products.meshes.model import MeshInputs, build_mesh
+from epitransfer.pipeline.products.rasters.surface import Surface
 from epitransfer.pipeline.products.settings import MeshConfig
 from epitransfer.stages.engine.archived_runs import check_photos
 from epitransfer.stages.engine.declared_run import DeclaredRun
-from epitransfer.stages.engine.mesh_inputs import load_mesh_inputs
+from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.stage import Context
-from epitransfer.stages.engine.surfaces import MARGIN_M, check_ground, load_product_points, load_transform, open_surface
+from epitransfer.stages.engine.surfaces import (
+    MARGIN_M,
+    check_ground,
+    load_mapped_photos,
+    load_posed_photos,
+    load_product_points,
+    load_transform,
+    open_surface,
+)
 
 
 def run(config: MeshConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
@@ -39,3 +52,20 @@ def run(config: MeshConfig, context: Context, options: ProductOptions = OWN_PROD
     )
     context.record_facts(facts)
     return model.describe()
+
+
+def load_mesh_inputs(
+    folder: RunFolder, points: PointDataset, transform: FrameTransform, surface: Surface
+) -> MeshInputs:
+    """The mapped photos; with dense points, also their depth maps."""
+    if not load_posed_photos(folder):
+        raise InputError(
+            "E-EXPORT-73", "the run lacks its poses, which the mesh needs", where=str(folder.root),
+            hint=f"epitransfer run --out {quote(folder.root)}",
+        )  # fmt: skip
+    flight = load_mapped_photos(folder)
+    if not points.is_dense:
+        return MeshInputs(flight, points, transform, surface)
+    facts, maps = require(folder.facts.dense), folder.output_path("dense") / DENSE_DEPTH
+    files = {name: depth_map_path(maps, name) for name in flight.refined_poses if name not in facts.frames_without_map}
+    return MeshInputs(flight, points, transform, surface, files, facts.spacing_m, maps)

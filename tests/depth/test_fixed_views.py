@@ -8,8 +8,8 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.matches import MatchRays
 from epitransfer.pipeline.core.geometry.poses import RelativePose
 from epitransfer.pipeline.core.geometry.transfer import VirtualView
-from epitransfer.pipeline.depth.degeneracy import name_epipole, name_trifocal_plane
 from epitransfer.pipeline.depth.estimation import NEAR_EPIPOLE, NEAR_TRIFOCAL_PLANE, DepthLimits, estimate_by_methods
+from epitransfer.pipeline.depth.photo_depths import name_epipole, name_trifocal_plane
 
 CAMERA = Camera("pinhole", 800, 600, 600.0, 600.0, 399.5, 299.5)
 AXES = {"lateral": (1.0, 0.0, 0.0), "vertical": (0.0, 1.0, 0.0)}

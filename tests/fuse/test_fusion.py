@@ -27,7 +27,7 @@ from epitransfer.pipeline.fuse.depth_observations import DepthObservations
 from epitransfer.pipeline.fuse.observations import FusionInputs
 from epitransfer.pipeline.fuse.point_tracks import assign_features, assign_tracks, best_of_each_pair, check_tracks
 from epitransfer.pipeline.fuse.tile_fusion import (
-    FusedPoints,
+    FusedTracks,
     FusionCounts,
     fuse_tile_with_tracks,
     fuse_tracks,
@@ -44,7 +44,7 @@ def tracked(flight: Flight, observed: DepthObservations) -> Ints:
     return assign_tracks(observed, observation_covariances(observed, errors), errors)
 
 
-def fused(flight: Flight, observed: DepthObservations, track: Ints) -> FusedPoints:
+def fused(flight: Flight, observed: DepthObservations, track: Ints) -> FusedTracks:
     errors = flight.errors()
     return fuse_tracks(observed, track, observation_covariances(observed, errors), errors)
 

@@ -17,7 +17,7 @@ from epitransfer.pipeline.fuse import tile_fusion as fusion
 from epitransfer.pipeline.fuse.covariances import observation_covariances
 from epitransfer.pipeline.fuse.depth_observations import DepthObservations
 from epitransfer.pipeline.fuse.observations import FusionInputs
-from epitransfer.pipeline.fuse.tile_fusion import FusedPoints, find_isolated_points, free_space_violations, fuse_tracks
+from epitransfer.pipeline.fuse.tile_fusion import FusedTracks, find_isolated_points, free_space_violations, fuse_tracks
 from tests.support.scenes.fusion_scenes import CAMERA, STATIONS, Flight, point_of
 
 # --- points that stand alone ---
@@ -110,7 +110,7 @@ class Scene:
     flight: Flight
     observed: DepthObservations
     track: Ints
-    merged: FusedPoints
+    merged: FusedTracks
 
     @classmethod
     def of(

@@ -29,7 +29,7 @@ from epitransfer.pipeline.core.geodesy.enu import EnuFrame
 from epitransfer.pipeline.core.geometry.cameras import Camera, LensSigmas
 from epitransfer.pipeline.core.workers.executors import ProcessExecutor
 from epitransfer.pipeline.example.example import write_example
-from epitransfer.pipeline.example.flight import ALL_ERRORS, FlightErrors
+from epitransfer.pipeline.example.flight import ALL_ERRORS, PlantedErrors
 from epitransfer.pipeline.example.renderer import CAMERA
 from epitransfer.pipeline.example.site import ORIGIN
 from epitransfer.stages.commands.app import run as command_line
@@ -46,7 +46,7 @@ ALL_STAGES = (*STAGES[:6], "surface", "terrain", "classes", "orthophoto", "mesh"
 
 
 def write_small_flight(
-    folder: Path, frames: int = 6, camera: Camera = SMALL, errors: FlightErrors = ALL_ERRORS
+    folder: Path, frames: int = 6, camera: Camera = SMALL, errors: PlantedErrors = ALL_ERRORS
 ) -> Path:
     """An example flight of small photos."""
     write_example(folder, frames, 7, 1, camera, errors)

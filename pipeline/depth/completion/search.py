@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
+from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.flight import Flight, select
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
@@ -25,13 +26,14 @@ from epitransfer.pipeline.core.geometry.tracks import nearest_pixels
 from epitransfer.pipeline.depth.completion.corners import Corners, fit_slopes
 from epitransfer.pipeline.depth.completion.options import COMPLETION_OPTIONS, CompletionOptions
 from epitransfer.pipeline.depth.completion.views import choose_views
-from epitransfer.pipeline.depth.completion.visibility import CornerSurface
 from epitransfer.pipeline.inputs.images.cache import read_working_copy
 from epitransfer.pipeline.inputs.images.fixed_pattern import shows_scene
 from epitransfer.pipeline.inputs.images.recent_photos import RecentPhotos
 from epitransfer.pipeline.match.point_search import DepthIntervals, LinePieces
 from epitransfer.pipeline.match.subpixel import GUIDED_FIT, PatchFits, PhotoLevel
 from epitransfer.pipeline.match.warps import inverse_2x2
+
+_QUADRANTS = 4
 
 # An interval of this share of the inverse depth gives only the direction of a line.
 _NO_LENGTH = 1e-6
@@ -77,7 +79,7 @@ class Sighting:
     absent: Ints  # Rows of those that it should show, and does not
 
 
-class _Photo(NamedTuple):
+class _SearchedPhoto(NamedTuple):
     fine: PhotoLevel  # At matching size
     half: PhotoLevel
 
@@ -103,9 +105,9 @@ class CornerSearch:
         self._options = plan.options
         self._flight = flight
         self._lenses = lenses
-        self._photos: RecentPhotos[_Photo] = photos or RecentPhotos(plan.options.candidates + 1)
+        self._photos: RecentPhotos[_SearchedPhoto] = photos or RecentPhotos(plan.options.candidates + 1)
 
-    def _photo(self, frame: str) -> _Photo:
+    def _photo(self, frame: str) -> _SearchedPhoto:
         return self._photos.get(frame, partial(_read_photo, self.plan, self._flight, frame))
 
     def seek(self, ref: str, paired: Sequence[str], corners: Corners) -> Iterator[Sighting]:
@@ -219,7 +221,7 @@ class CornerSearch:
         usual_px = float(np.quantile(shifts_px, _BEST_SHARE)) if len(shifts_px) else 0.0
         return max(self._options.shift_px, self._options.usual_shifts * usual_px)
 
-    def _fit(self, photos: tuple[_Photo, _Photo], start: PatchFits) -> tuple[PatchFits, Bools]:
+    def _fit(self, photos: tuple[_SearchedPhoto, _SearchedPhoto], start: PatchFits) -> tuple[PatchFits, Bools]:
         """The fitted patches, and which of them are matches."""
         ref, src = photos
         fits = start.refit(ref.fine, src.fine, self._options.patch, GUIDED_FIT)
@@ -236,7 +238,7 @@ class CornerSearch:
         parallax_px = (
             np.linalg.norm(to_near * self._photo(src).fine.scale, axis=1) / (depths.near - depths.expected)[rows]
         )
-        planes = CornerSurface(surface.rays[:, :2], depths.expected, depths.slope)
+        planes = _CornerSurface(surface.rays[:, :2], depths.expected, depths.slope)
         return planes.find_hidden(rows, self._project(src, surface.points_m), parallax_px, self._options)
 
 
@@ -261,10 +263,10 @@ def count_objections(corners: Corners, sightings: Sequence[Sighting], options: C
     return np.maximum(objections, is_in_doubt)
 
 
-def _read_photo(plan: SearchPlan, flight: Flight, frame: str) -> _Photo:
+def _read_photo(plan: SearchPlan, flight: Flight, frame: str) -> _SearchedPhoto:
     whole = PhotoLevel.of_camera(read_working_copy(flight.images[frame], plan.cache), flight.cameras[frame])
     *_, matched, half = whole.build_pyramid(whole.count_halvings(plan.matching_px) + 1)
-    return _Photo(matched.blur(), half)
+    return _SearchedPhoto(matched.blur(), half)
 
 
 def _relate_frames(flight: Flight, ref: str, src: str) -> RelativePose:
@@ -274,3 +276,38 @@ def _relate_frames(flight: Flight, ref: str, src: str) -> RelativePose:
     covariance = flight.pose_covariances.of_frames((ref, src, LENS))
     pose = relative_pose_with_covariance(*poses, jacobian @ covariance[:12, :12] @ jacobian.T)
     return replace(pose, by_lens=jacobian @ covariance[:12, 12:])
+
+
+@dataclass(frozen=True, slots=True)
+class _CornerSurface:
+    """The m corners of a ref frame, each on a small plane."""
+
+    xy: Floats  # (m, 2) of their rays
+    inverse_depth: Floats  # (m,)
+    slope: Floats  # (m, 2) of the inverse depth
+
+    def find_hidden(self, rows: Ints, src_px: Floats, parallax_px: Floats, options: CompletionOptions) -> Bools:
+        """(n,) whether some corners lie, in src, among others that stand in front of their planes.
+
+        `src_px` (m, 2) are the places of all corners. `parallax_px` (n,) is the shift there per unit of inverse depth.
+        """
+        least = options.hiding_px / parallax_px[:, None]
+        in_src = _find_nearest(np.nan_to_num(src_px, nan=1e9), rows, options.neighbours)
+        is_covered = np.any(self._measure_relief(rows, in_src) > least, axis=1)
+        # The ground would hide every wrong point below it. So a corner at the bottom of a pit has no excuse.
+        in_ref = _find_nearest(self.xy, rows, options.pit_neighbours)
+        quadrant = (self.xy[in_ref] > self.xy[rows, None]) @ (1, 2)
+        is_rim = self._measure_relief(rows, in_ref) > least
+        is_in_pit = np.all([np.any(is_rim & (quadrant == one), axis=1) for one in range(_QUADRANTS)], axis=0)
+        return np.asarray(is_covered & ~is_in_pit)
+
+    def _measure_relief(self, rows: Ints, others: Ints) -> Floats:
+        """(n, k) how far some corners (n, k) stand in front of the planes of `rows` (n,), as an inverse depth."""
+        steps = self.xy[others] - self.xy[rows, None]
+        of_plane = self.inverse_depth[rows, None] + np.einsum("nki,ni->nk", steps, self.slope[rows])
+        return np.asarray(self.inverse_depth[others] - of_plane)
+
+
+def _find_nearest(places: Floats, rows: Ints, count: int) -> Ints:
+    tree = cKDTree(places, balanced_tree=False, compact_nodes=False)
+    return np.asarray(tree.query(places[rows], min(count + 1, len(places)))[1])

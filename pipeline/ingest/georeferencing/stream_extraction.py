@@ -8,15 +8,15 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+import cv2
 import numpy as np
 
 from epitransfer.pipeline.core.errors import MissingInformationError
-from epitransfer.pipeline.core.geometry.arrays import Bytes, Floats, Ints
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bytes, Floats, Ints
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.bag_images import write_bag_images
 from epitransfer.pipeline.ingest.georeferencing.camera_clock import format_time_span, no_overlap_hint
 from epitransfer.pipeline.ingest.georeferencing.camera_pose import camera_poses
-from epitransfer.pipeline.ingest.georeferencing.key_frames import LOOK_PX, KeyFrames, select_looks
 from epitransfer.pipeline.ingest.georeferencing.log_sources import LogSource
 from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams
 from epitransfer.pipeline.ingest.georeferencing.photo_poses import LogStamp
@@ -28,10 +28,16 @@ from epitransfer.pipeline.inputs.readers.bags.bag_sensor_data import (
 )
 from epitransfer.pipeline.inputs.readers.bags.video_packets import PacketDecoder, find_codec
 from epitransfer.pipeline.inputs.readers.files import frame_ids
-from epitransfer.pipeline.inputs.readers.flight_log import FlightLog, ImageStream
+from epitransfer.pipeline.inputs.readers.flight_log import NS_PER_S, FlightLog, ImageStream, Nanoseconds
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord, read_photo
 from epitransfer.pipeline.inputs.readers.photos.video import DecodedFrame, decode_frames
+
+_LOOKS_HZ = 4
+_LOOK_PX = 480
+# As shares of the longer side: the median motion that makes a key frame, and the least one of the nearest tenth.
+_MOTION_SHARE, _LEAST_SHARE = 0.08, 0.02
+_CORNERS, _FEWEST_CORNERS = 200, 10
 
 # Parts of a stream are read in parallel. Each has enough images to make up for the seek.
 _IMAGES = 200
@@ -68,7 +74,7 @@ def extract_stream_images(
         if not source.video:
             files = _write_from_bag(source, stream, centres_m, spacing_m, name, depth_folder)
         elif centres_m is None:
-            files = _write_key_frames(source, name(_without_zoom(work, source, stream, select_looks(stream.time_ns))))
+            files = _write_key_frames(source, name(_without_zoom(work, source, stream, _select_looks(stream.time_ns))))
         else:
             spaced = select_by_spacing(centres_m, spacing_m or _USUAL_SPACING_M)
             files = _write_frames(work, source, name(_without_zoom(work, source, stream, spaced)))
@@ -106,12 +112,12 @@ def _write_from_bag(
     depth_folder: Path | None,
 ) -> dict[int, Path]:
     """The chosen images. The file of a damaged one does not exist."""
-    looks = select_looks(stream.time_ns)
+    looks = _select_looks(stream.time_ns)
     due = looks[:1]
     if centres_m is not None:
         due = select_by_spacing(centres_m, spacing_m or _USUAL_SPACING_M)
         looks = due if spacing_m else looks[select_by_spacing(centres_m[looks], _LEAST_SPACING_M)]
-    key_frames, of_due = KeyFrames(), name(due)
+    key_frames, of_due = _KeyFrames(), name(due)
 
     def accepts(number: int, grey: Bytes) -> bool:
         return key_frames.accepts(grey, is_due=number in of_due)
@@ -165,12 +171,12 @@ def select_by_spacing(positions_enu_m: Floats, spacing_m: float) -> Ints:
 
 def _write_key_frames(source: LogSource, candidates: dict[int, Path]) -> dict[int, Path]:
     """Writes those frames of a video in which the scene has moved far enough."""
-    key_frames = KeyFrames()
+    key_frames = _KeyFrames()
     frames = _decode_frames(source, candidates)
     written = {
         number: _write_frame(candidates[number], frame)
         for number, frame in frames
-        if key_frames.accepts(frame.to_grey(LOOK_PX))
+        if key_frames.accepts(frame.to_grey(_LOOK_PX))
     }
     # Without any detail, the later steps say what is wrong with the first image.
     return written or _write_frame_shard(source, list(candidates.items())[:1])
@@ -253,3 +259,40 @@ def find_calibration(log: FlightLog, frame: str) -> CameraCalibration | None:
         return None
     found = CameraCalibration.calibrated(chosen[0].camera, f"{log.format_name} {chosen[0].stream}")
     return replace(found, stated=chosen[0].stated)
+
+
+def _select_looks(time_ns: Nanoseconds) -> Ints:
+    """The images that are looked at."""
+    return np.unique((time_ns - time_ns[:1]) * _LOOKS_HZ // NS_PER_S, return_index=True)[1]
+
+
+class _KeyFrames:
+    """Follows the corners of the last key frame through the next images."""
+
+    def __init__(self) -> None:
+        self._before: Bytes | None = None
+        # Of each corner: where it was there, and where it is now.
+        self._tracks: AnyArray = np.empty((0, 2, 2), np.float32)
+        self._fewest = 1
+
+    def accepts(self, grey: Bytes, *, is_due: bool = False) -> bool:
+        """Whether the next image is one: the scene has moved far enough, or half of it is gone.
+
+        One that `is_due` by the camera's way needs less. Ahead of a camera that flies forward, little moves.
+        """
+        scale = _LOOK_PX / max(grey.shape)
+        picture = np.asarray(cv2.resize(grey, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA), np.uint8)
+        before, tracks = self._before, self._tracks
+        if before is not None and len(tracks) and before.shape == picture.shape:
+            now, found, _ = cv2.calcOpticalFlowPyrLK(before, picture, tracks[:, 1].copy(), np.empty(0), maxLevel=4)
+            tracks = np.stack([tracks[:, 0], now], axis=1)[found[:, 0] > 0]
+        self._before, self._tracks = picture, tracks
+        if len(tracks) >= self._fewest:
+            usual, nearest = np.quantile(np.linalg.norm(tracks[:, 1] - tracks[:, 0], axis=1), (0.5, 0.9)) / _LOOK_PX
+            if not (usual > _MOTION_SHARE or (is_due and nearest > _LEAST_SHARE)):
+                return False
+        corners = cv2.goodFeaturesToTrack(picture, _CORNERS, 0.01, 8.0)
+        if corners is None or len(corners) < _FEWEST_CORNERS:
+            return is_due
+        self._tracks, self._fewest = np.repeat(corners, 2, axis=1), len(corners) // 2
+        return True

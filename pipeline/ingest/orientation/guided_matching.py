@@ -35,7 +35,7 @@ _NEIGHBOURS, _FEWEST_ALIKE, _ALIKE_PX = 6, 2, 3.0
 
 
 @dataclass(frozen=True, slots=True)
-class GuidedPair:
+class PredictedPair:
     """Two photos whose `logged` poses are the predicted ones."""
 
     ref: LinkedPhoto
@@ -51,7 +51,7 @@ class GuidedPair:
         return src.camera.project(scaled @ src.logged.rotation)
 
 
-def link_guided(cache: Path, options: OrientationOptions, pairs: Sequence[GuidedPair]) -> list[Link]:
+def link_guided(cache: Path, options: OrientationOptions, pairs: Sequence[PredictedPair]) -> list[Link]:
     """The links of those pairs that have enough matches near their predictions."""
     links = []
     for pair in pairs:
@@ -64,7 +64,7 @@ def link_guided(cache: Path, options: OrientationOptions, pairs: Sequence[Guided
     return [link for link in links if link]
 
 
-def match_guided(pair: GuidedPair, ref: Features, src: Features) -> tuple[Ints, Ints, Floats]:
+def match_guided(pair: PredictedPair, ref: Features, src: Features) -> tuple[Ints, Ints, Floats]:
     """The matched features (n,) of ref and src, the strongest first; and the cosines between their descriptors."""
     predicted, step = pair.predict(ref.pixels), pixel_size(pair.src.camera)
     inside = np.flatnonzero(pair.src.camera.contains(predicted))

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 
+import numpy as np
+
+from epitransfer.pipeline.core.errors import EmptyResultError
+from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.core.workers.work import Work
-from epitransfer.pipeline.ingest.georeferencing.logged_flight import LoggedFlight
-from epitransfer.pipeline.ingest.orientation.hover import check_baseline
+from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
 from epitransfer.pipeline.ingest.orientation.lens_changes import LensChange, apply_lens_changes
 from epitransfer.pipeline.ingest.orientation.lens_checks import (
     KnownScale,
@@ -19,10 +24,23 @@ from epitransfer.pipeline.ingest.orientation.lens_checks import (
 )
 from epitransfer.pipeline.ingest.orientation.log_checks import judge_log
 from epitransfer.pipeline.ingest.orientation.log_support import LogSupport
-from epitransfer.pipeline.ingest.orientation.model import Orientation, OrientedModel, orient_again, orient_photos
+from epitransfer.pipeline.ingest.orientation.model import (
+    Orientation,
+    OrientedModel,
+    fit_model,
+    orient_again,
+    orient_photos,
+)
 from epitransfer.pipeline.ingest.orientation.options import OrientationOptions
-from epitransfer.pipeline.ingest.orientation.pilot import orient_pilot
+from epitransfer.pipeline.ingest.orientation.parts import NOT_MOVED, has_pose, stack_poses
+from epitransfer.pipeline.ingest.orientation.view_graph import ViewGraph
 from epitransfer.pipeline.ingest.orientation.zoom import find_zooms
+
+# A drone hovers if its logged positions stay within this share of its height above take-off.
+_HOVER_SHARE = 0.05
+# In a turn on the spot, lens and rolling shutter imitate a baseline of up to this share of the scene's distance.
+_IMITATED_SHARE = 0.25
+
 
 LENS_ROUNDS = 2
 """Of `revise_lenses`. The first may change the model of a lens, and the second then gives its focal length."""
@@ -85,7 +103,7 @@ def _try_lenses(work: Work, log: LoggedFlight, options: OrientationOptions) -> t
     """
     if not any(lens.is_guess or is_fisheye_by_name(lens.camera) for lens in log.lenses.values()):
         return [], log
-    pilot = orient_pilot(work, log.to_flight(), options)
+    pilot = _orient_pilot(work, log.to_flight(), options)
     if pilot is None:
         return [], log
     changes = check_lens_models(log, pilot, options)
@@ -96,3 +114,53 @@ def _try_lenses(work: Work, log: LoggedFlight, options: OrientationOptions) -> t
     if find_zooms(work, log, pilot, options):
         return [], log
     return changes, apply_lens_changes(log, changes)
+
+
+def _orient_pilot(work: Work, log: Flight, options: OrientationOptions) -> Orientation | None:
+    """The successive photos near the start that match best; None if there are too few. Their matches are kept."""
+    n_photos = options.pilot_photos
+    names = list(log.logged_poses)[: 3 * n_photos]
+    if not n_photos or len(names) < 2 * n_photos:
+        return None
+    sequence = ViewGraph.of(work, log.subset(names), options)
+    sequence.link_in_sequence()
+    n_matches = [link.n_matches if (link := sequence.links.get((k, k - 1))) else 0 for k in range(1, len(names))]
+    weakest = np.lib.stride_tricks.sliding_window_view(n_matches, n_photos - 1).min(axis=1)
+    if not weakest.any():
+        return None
+    pilot = log.subset(names[int(np.argmax(weakest)) :][:n_photos])
+    graph = ViewGraph.of(work, pilot, options)
+    graph.link_in_sequence(steps=(1, 2))
+    return fit_model(work, pilot, graph.list_links(), replace(options, vertical_edges=False))
+
+
+def check_baseline(frames: Sequence[Frame], found: Orientation) -> None:
+    """Raises an error if the camera did not move. With whole poses in the log, `pair` decides that."""
+    flight = found.flight
+    if flight.first_poses:
+        is_hover = found.loose is not None and _is_logged_hover(frames, found)
+    else:
+        is_hover = set(found.undetermined.values()) == {NOT_MOVED}
+        is_hover = is_hover and not has_pose(stack_poses(flight.logged_poses)).any()
+    if is_hover:
+        raise EmptyResultError(
+            "E-PAIR-01",
+            "the photos have no baseline, so they give no depth",
+            found=f"the camera did not move between {pluralize(len(flight.logged_poses), 'photo')}, or only turned",
+            expected="photos from places that are about a tenth of the scene's distance apart",
+            hint="add photos from other places. "
+            "If an object turns before a still camera, mask the background: --set ingest.masks=FILE",
+        )
+
+
+def _is_logged_hover(frames: Sequence[Frame], found: Orientation) -> bool:
+    """A receiver may repeat an old fix, and a wall may be near. The model then shows a long baseline."""
+    first = found.flight.first_poses
+    height_m = np.median([frame.above_takeoff_m or 0.0 for frame in frames if frame.frame_id in first])
+    distance = np.median([pose.distance_m for pose in first.values()])
+    is_logged = _measure_extent(found.flight.logged_poses) < _HOVER_SHARE * height_m
+    return bool(is_logged and _measure_extent(first) < _IMITATED_SHARE * distance)
+
+
+def _measure_extent(poses: Mapping[str, CameraPose]) -> float:
+    return float(np.linalg.norm(np.ptp(stack_poses(poses).centre, axis=0)))

@@ -14,7 +14,7 @@ from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.groups import label_components
-from epitransfer.pipeline.ingest.orientation.guided_matching import GuidedPair
+from epitransfer.pipeline.ingest.orientation.guided_matching import PredictedPair
 from epitransfer.pipeline.ingest.orientation.links import FEWEST_POINTS, LARGEST_TURN_RAD, Link
 from epitransfer.pipeline.ingest.orientation.model_checks import select_agreeing
 from epitransfer.pipeline.ingest.orientation.reconstruction import Reconstruction
@@ -49,9 +49,9 @@ def match_predicted(graph: ViewGraph, model: Reconstruction) -> list[Link]:
     return select_agreeing(links, model.poses)
 
 
-def _rank_predicted_pairs(graph: ViewGraph, model: Reconstruction) -> list[GuidedPair]:
+def _rank_predicted_pairs(graph: ViewGraph, model: Reconstruction) -> list[PredictedPair]:
     """The best new pairs of each photo, those with the largest overlap first."""
-    best: dict[tuple[int, int], tuple[float, GuidedPair]] = {}
+    best: dict[tuple[int, int], tuple[float, PredictedPair]] = {}
     for photo, others in _list_loose_neighbours(model):
         guides = (_guide(graph, model, photo, other) for other in others if graph.can_guide(photo, other))
         overlaps = [(_measure_overlap(pair), pair) for pair in guides if pair]
@@ -88,15 +88,15 @@ def _find_tied(model: Reconstruction) -> csr_array:
     return csr_array(step @ step @ step + connect(model.links))
 
 
-def _guide(graph: ViewGraph, model: Reconstruction, one: int, other: int) -> GuidedPair | None:
+def _guide(graph: ViewGraph, model: Reconstruction, one: int, other: int) -> PredictedPair | None:
     ref, src = max(one, other), min(one, other)
     ties = model.list_tie_points(ref)
     if len(ties) < FEWEST_POINTS:
         return None
-    return GuidedPair(graph.photos[ref], graph.photos[src], ties[:: 1 + len(ties) // 100])
+    return PredictedPair(graph.photos[ref], graph.photos[src], ties[:: 1 + len(ties) // 100])
 
 
-def _measure_overlap(pair: GuidedPair) -> float:
+def _measure_overlap(pair: PredictedPair) -> float:
     pixels: Floats = _GRID * (pair.ref.camera.width, pair.ref.camera.height)
     return float(np.mean(pair.src.camera.contains(pair.predict(pixels))))
 

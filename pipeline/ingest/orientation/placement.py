@@ -100,7 +100,7 @@ def fit_placement(
     if (stated_m := clues.priors.receiver_sigma_m) is not None and clues.looks_ahead(up, CARRIED_RAD):
         drift_m = _CARRIED_HEIGHT_M
         sigma_m = np.maximum(stated_m, (least_m, least_m, drift_m))
-    problem = _Problem(
+    problem = _PlacementProblem(
         points[known], positions_m[known], sigma_m, clues, np.zeros((0, 3, 3)) if compass is None else compass
     )
     if np.count_nonzero(known) < 2 or not np.ptp(points[known], axis=0).any():
@@ -128,7 +128,7 @@ def _lie_far_out(centred: Floats, factor: float) -> Bools:
 
 
 @dataclass(frozen=True, slots=True)
-class _Problem:
+class _PlacementProblem:
     points: Floats  # (n, 3) those with a position
     positions_m: Floats  # (n, 3)
     least_m: Floats  # (3,)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from epitransfer.pipeline.core.geometry.arrays import Floats
-from epitransfer.pipeline.ingest.orientation.guided_matching import GuidedPair, match_guided
+from epitransfer.pipeline.ingest.orientation.guided_matching import PredictedPair, match_guided
 from epitransfer.pipeline.ingest.orientation.links import SMALL_FEATURES
 from epitransfer.pipeline.ingest.orientation.view_graph import ViewGraph
 
@@ -59,8 +59,8 @@ def _sweep_ground(graph: ViewGraph, pairs: Sequence[tuple[int, int]]) -> float:
     return float(heights_m[np.argmax(votes / np.maximum(seen, 1.0))])
 
 
-def _guide_by_ground(graph: ViewGraph, pair: tuple[int, int], height_m: float) -> GuidedPair:
+def _guide_by_ground(graph: ViewGraph, pair: tuple[int, int], height_m: float) -> PredictedPair:
     ref, src = (graph.photos[k] for k in pair)
     pixels = _CORNERS * (ref.camera.width, ref.camera.height)
     down = -(ref.camera.rays(pixels) @ ref.logged.rotation.T)[:, 2]
-    return GuidedPair(ref, src, np.column_stack([pixels, height_m / np.fmax(down, 0.1)]))
+    return PredictedPair(ref, src, np.column_stack([pixels, height_m / np.fmax(down, 0.1)]))

@@ -46,7 +46,7 @@ def too_few_points_error(where: str, found: str) -> TooFewPointsError:
 
 
 @dataclass(frozen=True, slots=True)
-class SurveyFit:
+class ControlPlacement:
     """Where control points put a model."""
 
     survey_from_model: Similarity
@@ -56,7 +56,7 @@ class SurveyFit:
     in_row: bool  # Whether the model keeps its own tilt about their line
 
 
-def fit_survey(points: Sequence[GroundControlPoint], poses: Mapping[str, FirstPose], where: str) -> SurveyFit:
+def fit_survey(points: Sequence[GroundControlPoint], poses: Mapping[str, FirstPose], where: str) -> ControlPlacement:
     """Fits a levelled model to the `surveyed_m` of points; raises an error if they are too few or do not fit."""
     met = _intersect(points, poses)
     _check_marks(points, poses, met, where)
@@ -124,7 +124,7 @@ def _check_marks(
         raise too_few_points_error(where, f"{len(met)} whose marks meet in at least two photos, without checkpoints")
 
 
-def _fit_points(ours: Floats, theirs: Floats, distance: float) -> SurveyFit:
+def _fit_points(ours: Floats, theirs: Floats, distance: float) -> ControlPlacement:
     """The similarity of most points (n, 3); `distance` is that of the cameras, in the unit of the model."""
 
     def errors_m(rows: Ints | Bools) -> Floats:
@@ -154,7 +154,7 @@ def _fit_points(ours: Floats, theirs: Floats, distance: float) -> SurveyFit:
         found = replace(
             found, rotation=rotation, shift=theirs.mean(axis=0) - found.scale * rotation @ ours.mean(axis=0)
         )
-    return SurveyFit(found, count, noise_m, float(noise_m[0] / _spread(theirs)), in_row)
+    return ControlPlacement(found, count, noise_m, float(noise_m[0] / _spread(theirs)), in_row)
 
 
 def _fit_similarity(ours: Floats, theirs: Floats) -> Similarity:

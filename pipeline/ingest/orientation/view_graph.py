@@ -17,7 +17,7 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.groups import label_components
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.workers.work import Work
-from epitransfer.pipeline.ingest.orientation.guided_matching import GuidedPair, link_guided
+from epitransfer.pipeline.ingest.orientation.guided_matching import PredictedPair, link_guided
 from epitransfer.pipeline.ingest.orientation.links import (
     LARGE_FEATURES,
     SMALL_FEATURES,
@@ -196,7 +196,7 @@ class ViewGraph:
         """Whether guided matching has not tried two photos yet."""
         return (max(one, other), min(one, other)) not in self._guided
 
-    def link_guided(self, pairs: Sequence[GuidedPair]) -> list[Link]:
+    def link_guided(self, pairs: Sequence[PredictedPair]) -> list[Link]:
         """Matches pairs near their predictions; returns their links, which replace earlier ones."""
         self._guided.update((pair.ref.index, pair.src.index) for pair in pairs)
         work = partial(link_guided, self.context.cache, self.options)

@@ -53,7 +53,7 @@ class _Use:
 
 
 @dataclass(frozen=True, slots=True)
-class _Pattern:
+class _MaskedPattern:
     """What is fixed in some photos, with their masks."""
 
     name: str
@@ -95,7 +95,7 @@ def add_masks(
     return {name: RUN_IMAGES + pattern.name for name, pattern in patterns.items()}, list(warnings)
 
 
-def _list_warnings(patterns: Mapping[str, _Pattern], unused: Sequence[str]) -> Iterator[str]:
+def _list_warnings(patterns: Mapping[str, _MaskedPattern], unused: Sequence[str]) -> Iterator[str]:
     if unused:
         yield (
             f"no photo has the name of {pluralize(len(unused), 'mask')}, such as {unused[0]}. A mask for all photos "
@@ -171,7 +171,7 @@ def _assign_to_cameras(
     return shared
 
 
-def _store(folder: Path, job: tuple[str, _Size, Sequence[_Mask]]) -> _Pattern:
+def _store(folder: Path, job: tuple[str, _Size, Sequence[_Mask]]) -> _MaskedPattern:
     """Writes the pattern of some photos with their masks."""
     pattern, size, masks = job
     hidden, uses = [], []
@@ -185,7 +185,7 @@ def _store(folder: Path, job: tuple[str, _Size, Sequence[_Mask]]) -> _Pattern:
         is_turn_assumed = 1 < fitting[0] <= _QUARTER_TURNS[-1] and 1 in fitting
         uses.append(_Use(mask.file, not image.hidden.any(), is_turn_assumed, image.doubt))
     joined = add_obstacles(pattern, hidden, size)
-    return _Pattern(joined.save(folder), bool(np.all(joined.obstacles)), tuple(uses))
+    return _MaskedPattern(joined.save(folder), bool(np.all(joined.obstacles)), tuple(uses))
 
 
 def _show_size(size: _Size, orientation: int) -> _Size:

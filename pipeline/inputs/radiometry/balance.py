@@ -32,7 +32,7 @@ _LARGEST_RESIDUAL = 0.3
 
 
 @dataclass(frozen=True, slots=True)
-class Observations:
+class SeenValues:
     """Values that photos show at places."""
 
     photos: Ints  # (n,) their numbers
@@ -52,7 +52,7 @@ class Balance:
     weights: Floats = field(default_factory=lambda: np.zeros(0))  # (n,) with which they count at last
 
 
-def solve_balance(seen: Observations, photos: int, damping: float = LOCAL, *, is_robust: bool = True) -> Balance:
+def solve_balance(seen: SeenValues, photos: int, damping: float = LOCAL, *, is_robust: bool = True) -> Balance:
     """Least squares, iteratively reweighted if robust. Each round is a damped step that eliminates the places."""
     count, bands = seen.values.shape
     rows, ones = np.arange(count), np.ones(count)

@@ -14,7 +14,7 @@ from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.products.classes.class_map import ClassMap
 from epitransfer.pipeline.products.classes.features import read_layer
 from epitransfer.pipeline.products.rasters.clipping import clip_tile, clip_tiles, require_values, touches
-from epitransfer.pipeline.products.rasters.geotiff import Band, RasterTile, write_blocks, write_cog
+from epitransfer.pipeline.products.rasters.geotiff import RasterBand, RasterTile, write_blocks, write_cog
 from epitransfer.pipeline.products.rasters.grid import TILE_CELLS, Grid
 from epitransfer.pipeline.products.rasters.surface import Surface
 from epitransfer.pipeline.products.rasters.terrain import TerrainModel
@@ -46,9 +46,9 @@ def write_heights(
     """Writes the three bands of `read_heights` on a window of the surface's grid."""
     crs = surface.points.crs
     bands = (
-        Band("height_above_ground", unit_symbols(crs)[1]),
-        Band("sigma_height", "m, one sigma"),
-        Band("filled", "1 where the surface has no point"),
+        RasterBand("height_above_ground", unit_symbols(crs)[1]),
+        RasterBand("sigma_height", "m, one sigma"),
+        RasterBand("filled", "1 where the surface has no point"),
     )
     layout = BlockLayout(grid, len(bands))
     surface.prepare(work, area)
@@ -71,7 +71,7 @@ def write_classes(
     tiles = (_read_classes(classes, window) for window in grid.tiles(TILE_CELLS))
     # The mean of two classes is no class.
     overviews = {"overviews": "ignore_existing", "overview_resampling": "mode", "predictor": "no"}
-    bands = (Band("classification", "ASPRS code"),)
+    bands = (RasterBand("classification", "ASPRS code"),)
     write_cog(
         path, classes.crs, grid, bands, clip_tiles(tiles, area), dtype="uint8", options=overviews, verdict=verdict
     )

@@ -11,17 +11,20 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
+import shapely
 from pyproj import CRS
+from pyproj.exceptions import CRSError
 
 from epitransfer.pipeline.core.errors import UsageError
 from epitransfer.pipeline.core.facts import require
@@ -29,16 +32,18 @@ from epitransfer.pipeline.core.files.output_folder import OutputFolder
 from epitransfer.pipeline.core.files.storage import open_file
 from epitransfer.pipeline.core.flight_label import LABEL_KEY, FlightLabel
 from epitransfer.pipeline.core.geodesy.crs import crs_height_datum
-from epitransfer.pipeline.core.geodesy.crs_texts import crs_label
-from epitransfer.pipeline.core.points.geoparquet import PointDataset, PointsWriter
+from epitransfer.pipeline.core.geodesy.crs_texts import crs_label, join_height_axis, split_height_axis
+from epitransfer.pipeline.core.points.geoparquet import GEO_VERSION, PointDataset, PointsWriter
 from epitransfer.pipeline.core.points.stac import TileFile, build_stac_collection, build_stac_item
-from epitransfer.pipeline.products.exports.footprints import list_rows, outline_points, read_crs, tabulate_flights
 from epitransfer.pipeline.products.exports.point_files import join_row_groups
 from epitransfer.pipeline.quality.acceptance import acceptance_fields
 from epitransfer.pipeline.quality.assessment import Assessment
 from epitransfer.pipeline.quality.verdict import Judgement, verdict_tags
 from epitransfer.schemas.flights import FLIGHTS
 from epitransfer.schemas.points import BBOX, GEOMETRY, POINTS
+
+# Along the longer side of a flight.
+_CELLS = 64
 
 _TABLE, _COLLECTION = "flights.parquet", "collection.json"
 _ROW_KEY, _VERSION = b"epitransfer:flight", b"epitransfer:version"
@@ -173,7 +178,7 @@ class FlightDataset:
             return row
         with open_file(self._folder.locate(row["file"])) as stream:
             batches = pq.ParquetFile(stream).iter_batches(columns=["x", "y"], use_threads=False)
-            return row | {GEOMETRY: outline_points(batches, _as_tile(row).bounds)}
+            return row | {GEOMETRY: _outline_points(batches, _as_tile(row).bounds)}
 
     def _upgrade_files(self) -> None:
         for name in sorted(self._earlier):
@@ -301,7 +306,7 @@ def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: As
         "version": label.version,
         "settings": json.dumps(label.settings),
         "inputs": json.dumps(label.inputs),
-        GEOMETRY: outline_points(points.within(None, ()), points.bounds),
+        GEOMETRY: _outline_points(points.within(None, ()), points.bounds),
     }
 
 
@@ -327,3 +332,40 @@ def _build_item(row: _Row, crs: CRS) -> dict[str, Any]:
     item = build_stac_item([_as_tile(row)], crs, folder, f"{points} with the verdict {row['verdict']}", label)
     links = [{"rel": rel, "href": f"../{_COLLECTION}", "type": "application/json"} for rel in ("root", "collection")]
     return item | {"collection": LABEL_KEY, "links": links}
+
+
+def _outline_points(tables: Iterable[pa.Table], bounds: Sequence[float]) -> str:
+    """The cells that have points, without holes: a MultiPolygon as hexadecimal WKB. `bounds` (6,) are theirs."""
+    corner = np.array(bounds[:2])
+    cell = float(np.max(bounds[3:5] - corner)) / _CELLS or 1.0
+    has_points = np.zeros((_CELLS + 1, _CELLS + 1), bool)
+    for table in tables:
+        columns, rows = ((table[axis].to_numpy() - start) // cell for axis, start in zip("xy", corner, strict=True))
+        has_points[columns.astype(int), rows.astype(int)] = True
+    lower = np.argwhere(has_points).T
+    cells = shapely.get_parts(shapely.union_all(shapely.box(*lower, *(lower + 1))))
+    filled = shapely.union_all(shapely.polygons(shapely.get_exterior_ring(cells))).simplify(0.0)
+    placed = shapely.transform(filled, lambda xy: corner + cell * xy)
+    return str(shapely.multipolygons(shapely.get_parts(placed)).wkb_hex)
+
+
+def tabulate_flights(rows: Iterable[Mapping[str, Any]], crs: CRS) -> pa.Table:
+    """The table of FLIGHTS, from rows with the footprints of `_outline_points`."""
+    table = FLIGHTS.from_rows({**row, GEOMETRY: bytes.fromhex(row[GEOMETRY])} for row in rows)
+    column = {"encoding": "WKB", "geometry_types": ["MultiPolygon"], "crs": split_height_axis(crs).to_json_dict()}
+    geo = {"version": GEO_VERSION, "primary_column": GEOMETRY, "columns": {GEOMETRY: column}}
+    return table.replace_schema_metadata({**table.schema.metadata, b"geo": json.dumps(geo)})
+
+
+def list_rows(table: pa.Table) -> list[dict[str, Any]]:
+    """The inverse of `tabulate_flights`, with times in nanoseconds."""
+    plain = [one.with_type(pa.int64()) if pa.types.is_timestamp(one.type) else one for one in table.schema]
+    rows = table.cast(pa.schema(plain)).to_pylist()
+    return [row | {GEOMETRY: row[GEOMETRY].hex().upper()} for row in rows]
+
+
+def read_crs(tags: Mapping[bytes, bytes]) -> CRS:
+    """From the metadata of a GeoParquet file; raises a ValueError if they have none."""
+    with suppress(KeyError, TypeError, CRSError):
+        return join_height_axis(CRS.from_json_dict(json.loads(tags[b"geo"])["columns"][GEOMETRY]["crs"]))
+    raise ValueError("no CRS")

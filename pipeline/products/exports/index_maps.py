@@ -12,7 +12,7 @@ from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.inputs.radiometry.indices import compute_vari, spread_index_colours
 from epitransfer.pipeline.products.exports.pictures import PictureSource
 from epitransfer.pipeline.products.exports.styles import write_ramp_style
-from epitransfer.pipeline.products.rasters.geotiff import Band, write_blocks
+from epitransfer.pipeline.products.rasters.geotiff import RasterBand, write_blocks
 from epitransfer.pipeline.products.rasters.grid import TILE_CELLS, Grid
 from epitransfer.pipeline.products.rasters.ortho.bands import OrthoBands
 from epitransfer.pipeline.products.rasters.raster_copies import StoredRaster, open_raster
@@ -47,7 +47,7 @@ def write_vari(orthophoto: Path, path: Path, work: Work, verdict: Judgement | No
     layout = BlockLayout(grid, 1)
     convert = partial(_convert_tile, PictureSource.of(orthophoto), layout)
     tiles = work.map_each(convert, grid.tiles(TILE_CELLS), "tiles of the VARI")
-    write_blocks(path, raster.crs, layout, [Band("VARI")], tiles, verdict=verdict, tags={"VALUES": VARI_MEANING})
+    write_blocks(path, raster.crs, layout, [RasterBand("VARI")], tiles, verdict=verdict, tags={"VALUES": VARI_MEANING})
     return grid
 
 

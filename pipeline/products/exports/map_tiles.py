@@ -52,7 +52,7 @@ CREATE UNIQUE INDEX tile_index ON tiles (zoom_level, tile_column, tile_row);
 _Degrees = Callable[[Floats], Floats]
 
 
-class _Tile(NamedTuple):
+class _WebTile(NamedTuple):
     """Columns count from the west, rows from the north. The next level has twice as many of each."""
 
     level: int
@@ -65,22 +65,22 @@ class _Tile(NamedTuple):
         return (_CORNERS + np.array([self.column, self.row])) / 2.0**self.level
 
     @property
-    def parent(self) -> _Tile:
-        return _Tile(self.level - 1, self.column // 2, self.row // 2)
+    def parent(self) -> _WebTile:
+        return _WebTile(self.level - 1, self.column // 2, self.row // 2)
 
     @property
-    def children(self) -> list[_Tile]:
-        return [_Tile(self.level + 1, 2 * self.column + x, 2 * self.row + y) for y, x in product((0, 1), (0, 1))]
+    def children(self) -> list[_WebTile]:
+        return [_WebTile(self.level + 1, 2 * self.column + x, 2 * self.row + y) for y, x in product((0, 1), (0, 1))]
 
     @property
     def name(self) -> str:
         return "_".join(map(str, self))
 
 
-def _tiles_between(low: Floats, high: Floats, level: int) -> list[_Tile]:
+def _tiles_between(low: Floats, high: Floats, level: int) -> list[_WebTile]:
     """The tiles of a level that cover a box, given by two places (2,) in edges of the tile of level 0."""
     columns, rows = (range(math.floor(low[k] * 2**level), math.ceil(high[k] * 2**level)) for k in (0, 1))
-    return [_Tile(level, *place) for place in product(columns, rows)]
+    return [_WebTile(level, *place) for place in product(columns, rows)]
 
 
 def check_on_globe(transform: FrameTransform, to: Path) -> CrsTransform:
@@ -104,7 +104,7 @@ def write_mbtiles(
     orthophoto: Path, transform: CrsTransform, path: Path, work: Work, verdict: Judgement | None = None
 ) -> str:
     """Writes a GeoTIFF as MBTiles 1.3, with PNG tiles in Web Mercator; returns a summary."""
-    site = _Site(orthophoto, transform)
+    site = _GlobeMosaic(orthophoto, transform)
     west, south, east, north = site.bounds
     cells_per_pixel = 360.0 / _WEB_TILE_PX / site.cell_deg[0]  # at zoom 0
     last = max(math.ceil(math.log2(cells_per_pixel / _COARSER)), 0)
@@ -160,7 +160,7 @@ def write_kmz(
     orthophoto: Path, transform: CrsTransform, path: Path, work: Work, verdict: Judgement | None = None
 ) -> str:
     """Writes a GeoTIFF as a super-overlay whose first tile shows the whole site; returns a summary."""
-    site = _Site(orthophoto, transform)
+    site = _GlobeMosaic(orthophoto, transform)
     west, south, east, north = site.bounds
     pixels = np.array([east - west, north - south]) / site.cell_deg
     last = max(math.ceil(math.log2(pixels.max() / _KML_TILE_PX)), 0)
@@ -172,7 +172,7 @@ def write_kmz(
         return np.array([west + east, south + north]) / 2.0 + (places - 0.5) * covered * site.cell_deg * (1.0, -1.0)
 
     finest = _tiles_between(0.5 - pixels / covered / 2.0, 0.5 + pixels / covered / 2.0, last)
-    pictures: dict[_Tile, str] = {}
+    pictures: dict[_WebTile, str] = {}
     # A viewer measures a region by the root of its area on the screen.
     overlay = _SuperOverlay(degrees, math.sqrt(width * height), pictures)
     with ZipFile(path, "w") as archive:
@@ -193,7 +193,7 @@ class _SuperOverlay:
 
     degrees: _Degrees
     tile_px: float
-    pictures: Mapping[_Tile, str]
+    pictures: Mapping[_WebTile, str]
 
     def first_file(self, verdict: Judgement | None) -> bytes:
         """GDAL needs the link to the first tile. A viewer that follows no links needs its picture."""
@@ -204,14 +204,14 @@ class _SuperOverlay:
             data = _add(document, "ExtendedData")
             for name, value in verdict_tags(verdict).items():
                 _add(data, "Data", value=value).set("name", name)
-        return self._finish(document, _Tile(0, 0, 0), [_Tile(0, 0, 0)])
+        return self._finish(document, _WebTile(0, 0, 0), [_WebTile(0, 0, 0)])
 
-    def tile_file(self, tile: _Tile) -> bytes:
+    def tile_file(self, tile: _WebTile) -> bytes:
         document = Element("Document")
         self._add_region(document, tile)
         return self._finish(document, tile, [child for child in tile.children if child in self.pictures])
 
-    def _finish(self, document: Element, tile: _Tile, linked: list[_Tile]) -> bytes:
+    def _finish(self, document: Element, tile: _WebTile, linked: list[_WebTile]) -> bytes:
         overlay = _add(document, "GroundOverlay")
         # The blurred rim of a coarse tile must not show beside the finer ones.
         self._add_region(overlay, tile, round(4.0 * self.tile_px) if linked else -1)
@@ -226,12 +226,12 @@ class _SuperOverlay:
         root.append(document)
         return tostring(root, encoding="UTF-8", xml_declaration=True)
 
-    def _add_region(self, parent: Element, tile: _Tile, most_px: int = -1) -> None:
+    def _add_region(self, parent: Element, tile: _WebTile, most_px: int = -1) -> None:
         region = _add(parent, "Region")
         self._add_box(region, "LatLonAltBox", tile)
         _add(region, "Lod", minLodPixels=round(self.tile_px / 2.0) if tile.level else 0, maxLodPixels=most_px)
 
-    def _add_box(self, parent: Element, tag: str, tile: _Tile) -> None:
+    def _add_box(self, parent: Element, tag: str, tile: _WebTile) -> None:
         (west, north), _, (east, south), _ = self.degrees(tile.corners)
         _add(parent, tag, north=f"{north:.10f}", south=f"{south:.10f}", east=f"{east:.10f}", west=f"{west:.10f}")
 
@@ -244,7 +244,7 @@ def _add(parent: Element, tag: str, **texts: object) -> Element:
     return element
 
 
-class _Site:
+class _GlobeMosaic:
     """An orthophoto on the globe. The run's own transform puts it there: GDAL might choose another datum shift."""
 
     def __init__(self, orthophoto: Path, transform: CrsTransform) -> None:
@@ -267,8 +267,15 @@ class _Site:
         self.cell_deg = self._source.cell * _STEP_DEG / np.linalg.norm(steps[[1, 3]] - steps[0], axis=1)
 
     def pyramid(
-        self, tiles: list[_Tile], first: int, degrees: _Degrees, size: tuple[int, int], work: Work, *, allow_jpeg: bool
-    ) -> Iterator[tuple[_Tile, bytes]]:
+        self,
+        tiles: list[_WebTile],
+        first: int,
+        degrees: _Degrees,
+        size: tuple[int, int],
+        work: Work,
+        *,
+        allow_jpeg: bool,
+    ) -> Iterator[tuple[_WebTile, bytes]]:
         """The pictures of those tiles that are not empty, and then of their parents up to the level `first`."""
         last = tiles[0].level
         for level in range(last, first - 1, -1):

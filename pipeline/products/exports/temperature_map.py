@@ -16,7 +16,7 @@ from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.products.exports.formats import SIGMA_FILE
 from epitransfer.pipeline.products.exports.styles import write_ramp_style
 from epitransfer.pipeline.products.rasters.clipping import clip_tiles
-from epitransfer.pipeline.products.rasters.geotiff import Band, RasterTile, write_cog
+from epitransfer.pipeline.products.rasters.geotiff import RasterBand, RasterTile, write_cog
 from epitransfer.pipeline.products.rasters.gridding import disc
 from epitransfer.pipeline.products.rasters.ortho.orthophoto import write_orthophoto
 from epitransfer.pipeline.products.rasters.ortho.temperatures import survey_temperatures
@@ -24,7 +24,9 @@ from epitransfer.pipeline.products.rasters.ortho.views import outline_surface
 from epitransfer.pipeline.products.rasters.surface import Surface
 from epitransfer.pipeline.quality.verdict import Judgement
 
-_SIGMA_BAND = Band("sigma_temperature", "K, one sigma, relative to the calibration of the camera and the emissivity")
+_SIGMA_BAND = RasterBand(
+    "sigma_temperature", "K, one sigma, relative to the calibration of the camera and the emissivity"
+)
 
 
 def write_temperature(

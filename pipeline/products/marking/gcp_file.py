@@ -12,8 +12,8 @@ from epitransfer.pipeline.core.files.text_encodings import decode_text
 from epitransfer.pipeline.core.limits import CONTROL_BYTES
 from epitransfer.pipeline.inputs.readers.files import read_source
 from epitransfer.pipeline.inputs.readers.text.control_points import ControlPoint, parse_control_points
-from epitransfer.pipeline.inputs.readers.text.survey_points import Survey, load_survey
-from epitransfer.pipeline.products.marking.survey_marks import MarkedSurvey, MarkState, PointView
+from epitransfer.pipeline.inputs.readers.text.survey_points import SurveyList, load_survey
+from epitransfer.pipeline.products.marking.survey_marks import MarkedSurvey, MarkState, PointSighting
 
 _WRITTEN = (MarkState.GIVEN, MarkState.CERTAIN)
 _HEADER = "# x\ty\tz\tcolumn\trow\timage\tname\tsigma_horizontal_m\tsigma_vertical_m"
@@ -31,7 +31,7 @@ _UNMARKED_ROWS = (
 _MARK_ROW = re.compile(rf"^\s*(?:{_NUMBER}{_GAP}){{5}}\S+\.[A-Za-z]{{3,4}}\b", re.MULTILINE)
 
 
-def load_points(location: str, crs: CRS | None = None) -> Survey:
+def load_points(location: str, crs: CRS | None = None) -> SurveyList:
     """As `load_survey`; a gcp_list.txt may also have rows with only the coordinates and the name of a point."""
     text = decode_text(read_source(location, CONTROL_BYTES.most + 1))
     lines = text.splitlines()
@@ -54,10 +54,10 @@ def load_points(location: str, crs: CRS | None = None) -> Survey:
             more[xyz] = ControlPoint(row["name"], xyz, *sigmas)
         elif (known.name, known.xyz) != (row["name"], xyz):
             losses.append(f"a row of {row['name']} without a mark contradicts point {known.name}, and was left out")
-    return Survey(location, crs or listed.crs, (*listed.points, *more.values()), listed.image_points, tuple(losses))
+    return SurveyList(location, crs or listed.crs, (*listed.points, *more.values()), listed.image_points, tuple(losses))
 
 
-def format_head(survey: Survey) -> list[str]:
+def format_head(survey: SurveyList) -> list[str]:
     """The lines above the rows. Accuracies need a header; as a comment, OpenDroneMap skips it."""
     has_sigmas = any(point.sigma_horizontal_m or point.sigma_vertical_m for point in survey.points)
     return [" ".join(survey.crs.srs.split()) if survey.crs else "", *[_HEADER] * has_sigmas]
@@ -74,7 +74,7 @@ def format_position(point: ControlPoint) -> list[str]:
     return [f"{value:.14g}" for value in point.xyz]
 
 
-def rounded_pixel(view: PointView) -> list[float]:
+def rounded_pixel(view: PointSighting) -> list[float]:
     """The mark of a view that has one; a given mark keeps its digits."""
     pixel = np.asarray(view.pixel)
     return (pixel if view.state is MarkState.GIVEN else pixel.round(2)).tolist()

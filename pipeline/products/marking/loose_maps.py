@@ -28,7 +28,7 @@ _JPEG = [cv2.IMWRITE_JPEG_QUALITY, 85]
 
 
 @dataclass(frozen=True, slots=True)
-class SurveyFit:
+class MarkPlacement:
     """Where the marked points put a map."""
 
     survey_from_map: Similarity
@@ -39,7 +39,7 @@ class SurveyFit:
         return [replace(photo, pose=self.survey_from_map.poses(photo.pose)) for photo in photos]
 
 
-def fit_survey(surveyed_m: Floats, known: Mapping[int, Floats], photos: Sequence[PosedPhoto]) -> SurveyFit | None:
+def fit_survey(surveyed_m: Floats, known: Mapping[int, Floats], photos: Sequence[PosedPhoto]) -> MarkPlacement | None:
     """Fits the places (3,) of `FEWEST_MARKED` or more points in a map to a survey (n, 3); None if they do not fit."""
     marked_m = surveyed_m[list(known)]
     poses = CameraPose(np.array([one.pose.rotation for one in photos]), np.array([one.pose.centre for one in photos]))
@@ -57,7 +57,7 @@ def fit_survey(surveyed_m: Floats, known: Mapping[int, Floats], photos: Sequence
     away_m = surveyed_m - marked_m.mean(axis=0)
     squares = np.sum(away_m**2, axis=1)
     growth = np.sqrt(1.0 + squares / squares[list(known)].sum())
-    return SurveyFit(fit.enu_from_model, np.outer(growth, (noise_m, max(2.0 * noise_m, fit.noise_m[2]))))
+    return MarkPlacement(fit.enu_from_model, np.outer(growth, (noise_m, max(2.0 * noise_m, fit.noise_m[2]))))
 
 
 def photo_files(number: int) -> tuple[str, str]:

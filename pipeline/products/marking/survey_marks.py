@@ -25,7 +25,7 @@ from epitransfer.pipeline.core.progress import format_length, pluralize
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.inputs.readers.files import ImageNames
 from epitransfer.pipeline.inputs.readers.text.control_points import ControlPoint, GcpImagePoint
-from epitransfer.pipeline.inputs.readers.text.survey_points import Survey
+from epitransfer.pipeline.inputs.readers.text.survey_points import SurveyList
 from epitransfer.pipeline.products.marking.candidates import SearchedSquare, look_into_photos, search_squares
 from epitransfer.pipeline.products.marking.carrying import (
     LEAST_CORRELATION,
@@ -78,7 +78,7 @@ class MarkState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class PointView:
+class PointSighting:
     """A point in one photo."""
 
     photo: PosedPhoto
@@ -94,7 +94,7 @@ class MarkedPoint:
     point: ControlPoint
     surveyed_m: Floats  # (3,) ENU, with an unknown shift
     square: GroundSquare  # Around where it was found on the map, or is expected
-    views: Sequence[PointView]
+    views: Sequence[PointSighting]
     note: str  # What was found, or why nothing is certain
 
 
@@ -102,7 +102,7 @@ class MarkedPoint:
 class MarkedSurvey:
     """The points that lie on the map."""
 
-    survey: Survey  # With its CRS, and x east
+    survey: SurveyList  # With its CRS, and x east
     points: Sequence[MarkedPoint]
     model: OffsetModel
     shift_m: Floats | None  # (2,) the map minus the survey, east and north; None if it was not found, or has no meaning
@@ -130,7 +130,7 @@ class PosedMap:
 _Given = Mapping[str, Floats]  # The marks (2,) that the survey has for a point, by frame_id
 
 
-def mark_survey(survey: Survey, site: PosedMap, work: Work) -> MarkedSurvey:
+def mark_survey(survey: SurveyList, site: PosedMap, work: Work) -> MarkedSurvey:
     """Finds the targets of surveyed points. Marks that the survey has stay, and are carried into other photos."""
     given, used = _find_given(survey, site)
     known = {k: _locate(marks, site) for k, marks in enumerate(given) if marks}
@@ -158,7 +158,7 @@ def mark_survey(survey: Survey, site: PosedMap, work: Work) -> MarkedSurvey:
     _check_count(survey, len(rows))
     # Whatever the height datum is, most points lie on the ground.
     surveyed_m[:, 2] += np.median((site.ground.drop(surveyed_m) - surveyed_m)[rows, 2])
-    search = _Search(
+    search = _MarkSearch(
         site, work, [survey.points[k] for k in rows], surveyed_m[rows], [given[k] for k in rows],
         {number: known[k] for number, k in enumerate(rows) if k in known}, least_m[rows], survey.where,
     )  # fmt: skip
@@ -175,7 +175,7 @@ def mark_survey(survey: Survey, site: PosedMap, work: Work) -> MarkedSurvey:
     )
 
 
-def _check_count(survey: Survey, count: int) -> None:
+def _check_count(survey: SurveyList, count: int) -> None:
     if count > _MOST_POINTS:
         raise InputError(
             "E-MARKS-07", "too many surveyed points", where=survey.where, found=f"{count} on the map",
@@ -184,20 +184,20 @@ def _check_count(survey: Survey, count: int) -> None:
 
 
 def _leave_to_browse(
-    survey: Survey, surveyed_m: Floats, given: Sequence[_Given], used: set[GcpImagePoint], site: PosedMap
+    survey: SurveyList, surveyed_m: Floats, given: Sequence[_Given], used: set[GcpImagePoint], site: PosedMap
 ) -> MarkedSurvey:
     """All points, with only their given marks."""
     points, nowhere = [], GroundSquare(np.zeros(3), np.zeros(2), 1.0, 0)
     for point, place, marks in zip(survey.points, surveyed_m, given, strict=True):
         photos = [one for one in site.photos if one.frame_id in marks]
-        views = [PointView(one, Crop.whole(one), marks[one.frame_id], MarkState.GIVEN) for one in photos]
+        views = [PointSighting(one, Crop.whole(one), marks[one.frame_id], MarkState.GIVEN) for one in photos]
         note = pluralize(len(marks), "mark") + " given" if marks else "not searched yet"
         points.append(MarkedPoint(point, place, nowhere, views, note))
     model, others = OffsetModel(np.eye(0), np.eye(0)), [mark for mark in survey.marks if mark not in used]
     return MarkedSurvey(survey, points, model, None, others, (), site, is_searched=False)
 
 
-def _find_given(survey: Survey, site: PosedMap) -> tuple[Sequence[_Given], set[GcpImagePoint]]:
+def _find_given(survey: SurveyList, site: PosedMap) -> tuple[Sequence[_Given], set[GcpImagePoint]]:
     """The marks of each point that lie in photos of the map, and their rows."""
     photos = {photo.frame_id: photo for photo in site.photos}
     given: list[dict[str, Floats]] = [{} for _ in survey.points]
@@ -232,7 +232,7 @@ def _intersect(marks: _Given, photos: Sequence[PosedPhoto], site: PosedMap) -> t
 
 
 def _drop_ambiguous(
-    survey: Survey, known: Mapping[int, Floats], given: Sequence[_Given], site: PosedMap, work: Work
+    survey: SurveyList, known: Mapping[int, Floats], given: Sequence[_Given], site: PosedMap, work: Work
 ) -> dict[int, Floats]:
     """The places that most marks of their point show; warns of the other marks."""
     kept = {}
@@ -258,7 +258,7 @@ class _Plan:
     reach_m: float  # How far from the square the crops show the ground
 
 
-class _Search:
+class _MarkSearch:
     """The search for the points that lie on the map."""
 
     def __init__(
@@ -384,9 +384,9 @@ def _request(plan: _Plan, photo: PosedPhoto, most_bytes: int) -> CloseUpRequest:
 
 def _mark(
     plan: _Plan, close_ups: Sequence[CloseUp], weights: Mapping[TargetKind, float]
-) -> tuple[list[PointView], str]:
+) -> tuple[list[PointSighting], str]:
     """The views of a point, and the note on it."""
-    views = [PointView(photo, one.crop) for photo, one in zip(plan.photos, close_ups, strict=True)]
+    views = [PointSighting(photo, one.crop) for photo, one in zip(plan.photos, close_ups, strict=True)]
     if not plan.is_found or not views:
         return views, "no target found" if views else "no photo shows this point"
     in_picture, correlations = match_close_ups(close_ups)

@@ -22,7 +22,7 @@ from epitransfer.pipeline.inputs.readers.text.positions_crs import (
     coordinate_units_m,
     geodetic_from_crs,
 )
-from epitransfer.pipeline.inputs.readers.text.survey_points import Survey
+from epitransfer.pipeline.inputs.readers.text.survey_points import SurveyList
 from epitransfer.pipeline.products.marking.candidates import search_squares
 from epitransfer.pipeline.products.marking.ground_views import MappedGround, PosedPhoto, choose_photos
 
@@ -36,8 +36,8 @@ _MOST_CHANCE = 0.01
 
 
 def place_by_crs(
-    survey: Survey, map_crs: CRS, frame: EnuFrame, ground: MappedGround, work: Work, reach_m: float = ON_MAP_M
-) -> tuple[Survey, Floats]:
+    survey: SurveyList, map_crs: CRS, frame: EnuFrame, ground: MappedGround, work: Work, reach_m: float = ON_MAP_M
+) -> tuple[SurveyList, Floats]:
     """The survey with its CRS and with x east, and its places (n, 3) in ENU; their heights have an unknown shift."""
     horizontal = horizontal_part(map_crs)
     crs = survey.crs or CRS.from_user_input(":".join(horizontal.to_authority() or ()) or horizontal)
@@ -62,14 +62,14 @@ def place_by_crs(
     )  # fmt: skip
 
 
-def _unknown_crs_error(survey: Survey, found: str, expected: str) -> MissingInformationError:
+def _unknown_crs_error(survey: SurveyList, found: str, expected: str) -> MissingInformationError:
     return MissingInformationError(
         "E-MARKS-04", "the CRS of the surveyed points is unknown", where=survey.where, found=found,
         expected=expected, hint="ask the surveyor, and add --crs EPSG:N; for a site grid in metres, --crs local",
     )  # fmt: skip
 
 
-def place_without_map(survey: Survey) -> Floats:
+def place_without_map(survey: SurveyList) -> Floats:
     """The places (n, 3) of the points, in metres east, north and up of their middle."""
     if survey.crs is None:
         raise _unknown_crs_error(survey, "a table without a CRS, and a map without one", "the CRS of the table")
@@ -86,11 +86,11 @@ def place_without_map(survey: Survey) -> Floats:
     return np.asarray(places - np.median(places, axis=0))
 
 
-def _swap_axes(survey: Survey) -> Survey:
+def _swap_axes(survey: SurveyList) -> SurveyList:
     return replace(survey, points=tuple(replace(p, xyz=(p.xyz[1], p.xyz[0], p.xyz[2])) for p in survey.points))
 
 
-def _places_in_enu(survey: Survey, crs: CRS, frame: EnuFrame) -> Floats:
+def _places_in_enu(survey: SurveyList, crs: CRS, frame: EnuFrame) -> Floats:
     """Points that the CRS cannot hold are very far away."""
     xyz = np.array([point.xyz for point in survey.points]) * (1.0, 1.0, coordinate_units_m(crs)[1])
     settings = PositionSettings(datum=frame.datum, epoch=frame.epoch)
@@ -103,8 +103,8 @@ def _places_in_enu(survey: Survey, crs: CRS, frame: EnuFrame) -> Floats:
 
 
 def place_site_grid(
-    survey: Survey, known_m: Mapping[int, Floats], photos: Sequence[PosedPhoto], ground: MappedGround, work: Work
-) -> tuple[Survey, Floats]:
+    survey: SurveyList, known_m: Mapping[int, Floats], photos: Sequence[PosedPhoto], ground: MappedGround, work: Work
+) -> tuple[SurveyList, Floats]:
     """As `place_by_crs`, for a grid of unknown origin and rotation: from marked points, or from all targets."""
     horizontal_m, vertical_m = coordinate_units_m(survey.crs)
     xyz = np.array([point.xyz for point in survey.points]) * (horizontal_m, horizontal_m, vertical_m)

@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
 
+import cv2
 import numpy as np
 
 from epitransfer.pipeline.core.errors import EmptyResultError
 from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geodesy.crs import FrameTransform
 from epitransfer.pipeline.core.geodesy.units import metres_per_unit
-from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.arrays import Bools, Bytes, Floats, Singles
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.core.points.selection import empty_area_error
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.inputs.images.cache import read_preview
+from epitransfer.pipeline.inputs.images.reading import resize_image, shrunk_size
+from epitransfer.pipeline.inputs.radiometry.balance import DARK, SeenValues, solve_balance, spread_gain
 from epitransfer.pipeline.products.meshes.details import choose_unit
-from epitransfer.pipeline.products.meshes.exposure import CELLS, ToneSample, fit_gains
 from epitransfer.pipeline.products.meshes.site import MeshSite, cut_site, survey_site
 from epitransfer.pipeline.products.meshes.texturing import texture_tiles
 from epitransfer.pipeline.products.meshes.tiles import MeshTile
@@ -30,6 +32,10 @@ from epitransfer.pipeline.products.meshes.triangles import number_pieces, simpli
 from epitransfer.pipeline.products.meshes.views import MeshPhoto, may_show, place_photos
 from epitransfer.pipeline.products.meshes.volume import DistanceVolume
 from epitransfer.pipeline.products.rasters.surface import Surface
+from epitransfer.pipeline.products.stereo.views import PinholeView
+
+CELLS = 48
+"""Along the longer side of a photo."""
 
 # The share of the triangles of the voxels that stays; their longest edge, in pixels of the photos.
 _KEPT_SHARE, _LONGEST_PX = 1 / 8, 192
@@ -129,7 +135,7 @@ def build_mesh(
     sights = ((photo, [tiles[k] for k in np.flatnonzero(row)]) for photo, row in zip(photos, shows, strict=True))
     samples = list(work.map_each(partial(_look, site.voxel_m, cache), sights, "sights", total=len(photos)))
     fields = [max(photo.view.camera.width, photo.view.camera.height) / photo.view.camera.focal_px for photo in photos]
-    gains = fit_gains(samples, site.distance_m * float(np.median(fields)) / CELLS)
+    gains = _fit_gains(samples, site.distance_m * float(np.median(fields)) / CELLS)
     photos = [replace(photo, gain=gain) for photo, gain in zip(photos, gains, strict=True)]
     area_m2 = sum(tile.area_m2 for tile in tiles)
     texel_m = max(site.pixel_m, math.sqrt(area_m2 / _USUAL_TEXELS) if is_one_file else 0.0)
@@ -182,7 +188,37 @@ def _drop_scraps(tiles: Sequence[MeshTile], site: MeshSite) -> list[MeshTile]:
     return kept
 
 
-def _look(voxel_m: float, cache: Path, job: tuple[MeshPhoto, Sequence[MeshTile]]) -> ToneSample:
+def _look(voxel_m: float, cache: Path, job: tuple[MeshPhoto, Sequence[MeshTile]]) -> _ToneSample:
     photo, tiles = job
     depths = photo.store_sight((tile.mesh() for tile in tiles), voxel_m)
-    return ToneSample.from_picture(photo.view, read_preview(photo.image, cache), depths)
+    return _ToneSample.from_picture(photo.view, read_preview(photo.image, cache), depths)
+
+
+@dataclass(frozen=True, slots=True)
+class _ToneSample:
+    """The colours of a photo in coarse cells."""
+
+    tones: Singles  # (rows, columns, 3) logarithms
+    shown: Bools  # (rows, columns) where it shows the mesh
+    places: Floats  # (n, 3) of these cells
+
+    @classmethod
+    def from_picture(cls, view: PinholeView, picture: Bytes, depths: Singles) -> _ToneSample:
+        """From a photo at any size, and the depths of the mesh in its view."""
+        size = shrunk_size(view.camera.width, view.camera.height, CELLS)
+        u, v = (np.asarray(cv2.resize(one, size), np.float32) for one in view.pixels_in_view())
+        depth_m = cv2.remap(depths, u, v, cv2.INTER_NEAREST)
+        shown = np.asarray(depth_m > 0.0)
+        places = view.points(np.column_stack([u[shown], v[shown]]), depth_m[shown])
+        return cls(np.log(resize_image(picture, size) + np.float32(DARK)), shown, places)
+
+
+def _fit_gains(samples: Sequence[_ToneSample], cell_m: float) -> Iterator[Singles]:
+    """For each photo, smooth factors that bring it to the mean of all photos in cubes of this size."""
+    cubes = np.unique(np.concatenate([one.places for one in samples]) // cell_m, axis=0, return_inverse=True)[1].ravel()
+    photos = np.repeat(np.arange(len(samples)), [len(one.places) for one in samples])
+    tones = np.concatenate([one.tones[one.shown] for one in samples])
+    balance = solve_balance(SeenValues(photos, cubes, tones, np.ones(len(tones))), len(samples))
+    ends = np.cumsum([len(one.places) for one in samples])
+    for one, agreed, offset in zip(samples, np.split(balance.agreed, ends[:-1]), balance.offsets, strict=True):
+        yield spread_gain(one.tones, one.shown, agreed, offset)

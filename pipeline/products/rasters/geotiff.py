@@ -33,13 +33,13 @@ from epitransfer.pipeline.products.rasters.tiff_blocks import (
 from epitransfer.pipeline.products.rasters.tiff_file import write_tiff
 from epitransfer.pipeline.quality.verdict import Judgement, verdict_tags
 
-__all__ = ["BLOCK_CELLS", "Band", "RasterTile", "own_band_names", "write_blocks", "write_cog"]
+__all__ = ["BLOCK_CELLS", "RasterBand", "RasterTile", "own_band_names", "write_blocks", "write_cog"]
 
 JPEG_QUALITY = 92
 
 
 @dataclass(frozen=True, slots=True)
-class Band:
+class RasterBand:
     """One layer of a raster."""
 
     name: str
@@ -51,7 +51,7 @@ def write_cog(
     path: Path,
     crs: CRS,
     grid: Grid,
-    bands: Sequence[Band],
+    bands: Sequence[RasterBand],
     tiles: Iterable[RasterTile],
     *,
     dtype: str = "float32",
@@ -79,7 +79,7 @@ def write_blocks(
     path: Path,
     crs: CRS,
     layout: BlockLayout,
-    bands: Sequence[Band],
+    bands: Sequence[RasterBand],
     tiles: Iterable[EncodedTile],
     *,
     verdict: Judgement | None = None,
@@ -137,11 +137,11 @@ def own_band_names(path: Path) -> tuple[str, ...]:
         return ()
 
 
-def write_model(crs: CRS, layout: BlockLayout, bands: Sequence[Band], tags: Mapping[str, str]) -> bytes:
+def write_model(crs: CRS, layout: BlockLayout, bands: Sequence[RasterBand], tags: Mapping[str, str]) -> bytes:
     """A file with all tags of a raster, but only one cell."""
     import rasterio  # noqa: PLC0415 - slow to import
 
-    grid, bands = layout.grid, [*bands, *[Band("alpha")] * layout.alpha]
+    grid, bands = layout.grid, [*bands, *[RasterBand("alpha")] * layout.alpha]
     profile = {
         "driver": "GTiff", "width": 1, "height": 1, "count": len(bands), "dtype": layout.dtype,
         "nodata": np.nan if layout.is_float else None, "alpha": "yes" if layout.alpha else "unspecified",

@@ -21,7 +21,7 @@ from epitransfer.pipeline.core.geometry.arrays import Bools
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.products.rasters.clipping import clip_tile, crop_grid, require_values, touches
 from epitransfer.pipeline.products.rasters.coverage import Coverage, count_coverage
-from epitransfer.pipeline.products.rasters.geotiff import JPEG_QUALITY, Band, write_blocks, write_model
+from epitransfer.pipeline.products.rasters.geotiff import JPEG_QUALITY, RasterBand, write_blocks, write_model
 from epitransfer.pipeline.products.rasters.grid import Grid
 from epitransfer.pipeline.products.rasters.surface import Surface
 from epitransfer.pipeline.products.rasters.tiff_blocks import (
@@ -61,7 +61,7 @@ class StoredRaster:
 
     path: Path
     layout: BlockLayout
-    bands: Sequence[Band]
+    bands: Sequence[RasterBand]
     tags: Mapping[str, str]
     crs: CRS
     first_block: int  # where the blocks start in the file
@@ -72,7 +72,9 @@ class StoredRaster:
         with open_raster(path) as file:
             has_alpha = file.descriptions[-1] == "alpha"
             numbers = range(1, file.count + 1 - has_alpha)
-            bands = [Band(file.descriptions[k - 1], file.units[k - 1] or "", file.tags(k, "IMAGERY")) for k in numbers]
+            bands = [
+                RasterBand(file.descriptions[k - 1], file.units[k - 1] or "", file.tags(k, "IMAGERY")) for k in numbers
+            ]
             grid = Grid(file.transform.c, file.transform.f, file.transform.a, *file.shape)
             quality = JPEG_QUALITY if file.compression.name == "jpeg" else None
             layout = BlockLayout(grid, len(bands), file.dtypes[0], quality, has_alpha)

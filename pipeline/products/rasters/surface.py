@@ -33,7 +33,7 @@ from epitransfer.pipeline.products.rasters.array_store import ArrayStore
 from epitransfer.pipeline.products.rasters.clipping import cells_inside, clip_tile, crop_grid, require_values, touches
 from epitransfer.pipeline.products.rasters.coverage import Coverage, SiteOutline, count_coverage
 from epitransfer.pipeline.products.rasters.free_space import Eyes
-from epitransfer.pipeline.products.rasters.geotiff import Band, RasterTile, write_blocks, write_cog
+from epitransfer.pipeline.products.rasters.geotiff import RasterBand, RasterTile, write_blocks, write_cog
 from epitransfer.pipeline.products.rasters.grid import TILE_CELLS, Grid, Relief, check_size
 from epitransfer.pipeline.products.rasters.gridding import (
     REACH_CELLS,
@@ -54,7 +54,7 @@ from epitransfer.pipeline.quality.verdict import Judgement
 _POINTS_PER_CELL, _EDGES = 4.0, (1.0, 2.0, 5.0)
 MOST_HEIGHTS = 1_000_000_000
 """The most cells of a surface or terrain model."""
-SIGMA_BAND = Band("sigma_height", "m, one sigma, including common errors of the map")
+SIGMA_BAND = RasterBand("sigma_height", "m, one sigma, including common errors of the map")
 # Below a quarter, the outline keeps the corners of the coarse cells, and so every point.
 _LEAST_INSIDE = 0.24
 # In cells up to 3 distances between the points, noise is filtered and walls are straightened.
@@ -362,7 +362,7 @@ def write_surface(
         )
     surface.prepare(work, area)
 
-    bands = (Band("height", unit_symbols(points.crs)[1]), SIGMA_BAND, Band("points", "1"))
+    bands = (RasterBand("height", unit_symbols(points.crs)[1]), SIGMA_BAND, RasterBand("points", "1"))
     layout = BlockLayout(grid, len(bands))
     windows = [tile for tile in grid.tiles(TILE_CELLS) if touches(tile, area) and surface.list_tiles(tile)]
     tiles = work.map_each(partial(_encode_tile, surface, layout, area), windows, "tiles")
@@ -389,4 +389,4 @@ def write_grid(
         RasterTile(tile, np.array([layer[grid.slices(tile)] for _, _, layer in bands]))
         for tile in grid.tiles(TILE_CELLS)
     )
-    write_cog(path, crs, grid, [Band(name, unit) for name, unit, _ in bands], tiles, verdict=verdict)
+    write_cog(path, crs, grid, [RasterBand(name, unit) for name, unit, _ in bands], tiles, verdict=verdict)

@@ -25,7 +25,7 @@ from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.products.rasters.clipping import clip_tiles
 from epitransfer.pipeline.products.rasters.coverage import SiteOutline
 from epitransfer.pipeline.products.rasters.crops import measure_crops_m
-from epitransfer.pipeline.products.rasters.geotiff import Band, RasterTile, write_cog
+from epitransfer.pipeline.products.rasters.geotiff import RasterBand, RasterTile, write_cog
 from epitransfer.pipeline.products.rasters.grid import TILE_CELLS, Grid, round_up
 from epitransfer.pipeline.products.rasters.gridding import fill_gaps, find_outline, gap_distance, resample
 from epitransfer.pipeline.products.rasters.ground import GROUND_M, find_ground
@@ -269,7 +269,11 @@ def write_terrain(
     area: shapely.Geometry | None = None,
 ) -> None:
     """Writes height, its sigma, and whether a cell is filled, on any grid."""
-    bands = (Band("height", unit_symbols(terrain.crs)[1]), SIGMA_BAND, Band("filled", "1 where no ground was seen"))
+    bands = (
+        RasterBand("height", unit_symbols(terrain.crs)[1]),
+        SIGMA_BAND,
+        RasterBand("filled", "1 where no ground was seen"),
+    )
     # Sending the model to workers would take longer than the work.
     tiles = work.map_each(partial(_terrain_tile, terrain), grid.tiles(TILE_CELLS), "tiles of the terrain", here=True)
     write_cog(path, terrain.crs, grid, bands, clip_tiles(tiles, area), verdict=verdict)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from epitransfer.pipeline.core.facts import MapRegistration, RunFacts
 from epitransfer.pipeline.core.progress import list_first, pluralize
-from epitransfer.pipeline.quality.assessment import Assessment, Evidence, has_place
+from epitransfer.pipeline.quality.assessment import Assessment, FigureSource, has_place
 from epitransfer.pipeline.quality.checkpoints import find_far_checkpoints, label_far_checkpoints
 from epitransfer.pipeline.quality.findings import LEAST_SCORED, can_judge_shape, find_loose_placement, is_score_of_part
 from epitransfer.pipeline.quality.references import Quantity, find_reference_kind
@@ -77,7 +77,7 @@ def _describe_measured(found: Assessment, name: str) -> str:
         text = f"{figure} relative"
     if figure is None:
         return "not measured"
-    if figure.source is Evidence.CHECKPOINTS:
+    if figure.source is FigureSource.CHECKPOINTS:
         return f"{text} at {pluralize(found.checkpoints, 'checkpoint')}"
     if figure.coverage is not None and figure.coverage < LEAST_SCORED:
         return f"{text} on {format_share(figure.coverage)} of the map"
@@ -146,7 +146,7 @@ def _describe_datum(facts: RunFacts, found: Assessment) -> Iterator[str]:
     elif facts.ingest.height_datum == "takeoff" and not facts.refine.is_tied:
         yield "Heights count from the take-off point."
     absolute = [figure for figure in (found.horizontal, found.vertical) if figure]
-    if facts.refine.is_tied and any(figure.source is Evidence.PREDICTION for figure in absolute):
+    if facts.refine.is_tied and any(figure.source is FigureSource.PREDICTION for figure in absolute):
         control = "control points" if facts.refine.control_points else "reference"
         yield f"The predicted errors are relative to the {control}. Independent checkpoints would test its place."
 

@@ -21,7 +21,7 @@ from epitransfer.pipeline.products.report.figures import (
 )
 from epitransfer.pipeline.products.report.page import ReportTable, Section, render
 from epitransfer.pipeline.products.report.quality_checks import list_serious_issues
-from epitransfer.pipeline.products.report.summary import Card
+from epitransfer.pipeline.products.report.summary import KeyFigure
 from epitransfer.pipeline.quality.assessment import QualityIssue
 from epitransfer.pipeline.quality.rounding import format_estimate
 from epitransfer.pipeline.quality.verdict import Judgement
@@ -42,7 +42,9 @@ def render_change_report(
         judgement=judgement,
         answer=found["summary"],
         headline=(
-            Card(f"{format_number(found['changed_m2'])} m²", "changed", f"of {format_number(found['compared_m2'])} m²"),
+            KeyFigure(
+                f"{format_number(found['changed_m2'])} m²", "changed", f"of {format_number(found['compared_m2'])} m²"
+            ),
             _volume_card(found, "added"),
             _volume_card(found, "removed"),
         ),
@@ -70,9 +72,9 @@ def name_runs(before: Path, after: Path) -> tuple[str, str]:
     return before.name, after.name
 
 
-def _volume_card(found: Mapping[str, Any], kind: str) -> Card:
+def _volume_card(found: Mapping[str, Any], kind: str) -> KeyFigure:
     volume, sigma = found[f"{kind}_m3"], found[f"{kind}_sigma_m3"]
-    return Card(f"{format_estimate(volume, sigma)} m³", kind, "± is one sigma")
+    return KeyFigure(f"{format_estimate(volume, sigma)} m³", kind, "± is one sigma")
 
 
 def _area_table(changes: SurfaceChanges, unit: str) -> ReportTable:

@@ -31,7 +31,7 @@ from epitransfer.pipeline.products.marking.loose_maps import (
     photo_files,
 )
 from epitransfer.pipeline.products.marking.pattern import MOST_SIGMAS
-from epitransfer.pipeline.products.marking.survey_marks import MOST_RESIDUAL_PX, MarkedSurvey, PointView, PosedMap
+from epitransfer.pipeline.products.marking.survey_marks import MOST_RESIDUAL_PX, MarkedSurvey, PointSighting, PosedMap
 from epitransfer.pipeline.products.report.page import load_template
 from epitransfer.pipeline.quality.verdict import Judgement
 
@@ -92,7 +92,8 @@ def _describe_album(site: PosedMap, images: Mapping[str, str], powers: _Powers) 
     cloud = site.ground.points_m[:: len(site.ground.points_m) // _CLOUD_POINTS + 1]
     return {
         "photos": [
-            _describe_view(PointView(one, Crop.whole(one)), images[one.frame_id], powers) | {"files": photo_files(k)}
+            _describe_view(PointSighting(one, Crop.whole(one)), images[one.frame_id], powers)
+            | {"files": photo_files(k)}
             for k, one in enumerate(site.photos)
         ],
         "cloud": cloud.round(3).tolist(), "previewPx": PREVIEW_PX, "unmarked": UNMARKED,
@@ -100,11 +101,11 @@ def _describe_album(site: PosedMap, images: Mapping[str, str], powers: _Powers) 
     }  # fmt: skip
 
 
-def _describe_mark(view: PointView, image: str) -> dict[str, Any]:
+def _describe_mark(view: PointSighting, image: str) -> dict[str, Any]:
     return {"image": image, "mark": view.state and {"pixel": rounded_pixel(view), "state": view.state}}
 
 
-def _describe_view(view: PointView, image: str, powers: _Powers) -> dict[str, Any]:
+def _describe_view(view: PointSighting, image: str, powers: _Powers) -> dict[str, Any]:
     left, top, width, height = view.crop.box_px
     pixels = np.stack(np.meshgrid(np.linspace(0.0, width, 9) + left, np.linspace(0.0, height, 9) + top), axis=-1)
     xy = view.photo.camera.rays(pixels)[..., :2]

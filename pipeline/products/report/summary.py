@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from typing import Any
 
 import pyarrow.compute as pc
 
 from epitransfer.pipeline.core.facts import MapRegistration, TileState
-from epitransfer.pipeline.core.progress import format_duration, format_length, pluralize
+from epitransfer.pipeline.core.progress import format_duration, format_length, list_first, pluralize
+from epitransfer.pipeline.inputs.readers.files import as_list
 from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
 from epitransfer.pipeline.products.report.accuracy_table import LEGEND, Row, list_notes, tabulate_accuracy
 from epitransfer.pipeline.products.report.delivered_heights import describe_surface_errors
@@ -21,8 +23,7 @@ from epitransfer.pipeline.products.report.figures import (
     method_label,
     sort_methods,
 )
-from epitransfer.pipeline.products.report.folders import hide_input_folders
-from epitransfer.pipeline.products.report.origins import list_origins, name_crs
+from epitransfer.pipeline.products.report.folders import hide_folder, hide_input_folders
 from epitransfer.pipeline.products.report.quality_checks import find_issues
 from epitransfer.pipeline.products.report.run_data import (
     RunData,
@@ -38,11 +39,22 @@ from epitransfer.pipeline.quality.findings import FINDINGS, Doubt
 from epitransfer.pipeline.quality.registration_words import describe_registration
 from epitransfer.pipeline.quality.verdict import Judgement, Verdict, is_unusable
 
+_INPUTS = {
+    "Photos": ("ingest.photos",),
+    "Videos and bags": ("ingest.videos", "ingest.bags"),
+    "Logs": ("ingest.logs",),
+    "Calibration": ("ingest.camera",),
+    "Surveyed points": ("refine.control_points", "score.control_points"),
+    "Known lengths": ("refine.distances",),
+    "Tied to": ("refine.reference",),
+    "Compared with": ("score.lidar", "score.depth_images"),
+}
+
 Numbers = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Card:
+class KeyFigure:
     """A number at the top of the page, with its unit, its name and a line in small print."""
 
     value: str
@@ -122,21 +134,21 @@ def _overview_lines(numbers: Numbers, area_m2: float) -> Iterator[Line]:
         yield "Coordinate system", flown["crs"]
 
 
-def headline(numbers: Numbers) -> list[Card]:
+def headline(numbers: Numbers) -> list[KeyFigure]:
     """The most important numbers."""
     flown, points, good = numbers["flown"], numbers["came_out"]["points"], numbers["how_good"]
     unusable, density = is_unusable(numbers.get("judgement")), f"{format_number(points['per_m2'], 2)} per m²"
     n, what = (flown["usable"], "frames used") if flown.get("mapped") is None else (flown["mapped"], "photos mapped")
     cards = [
-        Card(f"{n} / {flown['frames']}", what),
-        Card(format_number(points["n"]), "sparse points" if "dense" in numbers["came_out"] else "points", density),
+        KeyFigure(f"{n} / {flown['frames']}", what),
+        KeyFigure(format_number(points["n"]), "sparse points" if "dense" in numbers["came_out"] else "points", density),
     ]
     if unusable or good is None or (good["truth"] and not good["truth"].get("n_with_reference", 1)):
         return cards
     return [*cards, *_list_depth_cards(good)]
 
 
-def _list_depth_cards(good: Mapping[str, Any]) -> list[Card]:
+def _list_depth_cards(good: Mapping[str, Any]) -> list[KeyFigure]:
     """The error of the depths without the shift of the map, if that is known; and the test of their sigmas."""
     method = good["calibration"]["method"]
     truth = good["truth"] or {}
@@ -151,12 +163,12 @@ def _list_depth_cards(good: Mapping[str, Any]) -> list[Card]:
         detail += f", and so without the error that all depths share (predicted: {_format_error(hidden)})"
     if leading is not delivered and not truth.get("height_removed_m"):
         detail += f" · as delivered {_format_error(delivered['methods'][method]['all']['abs_rel'])}"
-    cards = [Card(_format_error(errors["abs_rel"]), "mean relative depth error (AbsRel)", detail)]
+    cards = [KeyFigure(_format_error(errors["abs_rel"]), "mean relative depth error (AbsRel)", detail)]
     one, two = (format_percent(leading["calibration"][f"within_{k}_sigma"]) for k in (1, 2))
     detail = f"expected 68 % · within two sigmas {two}, expected 95 %{shift}"
     if shape := (good.get("registration") or {}).get("shape_check"):
         detail += f" · of the shape alone, {format_percent(shape['within_2_sigma'])} within two"
-    return [*cards, Card(one, "of errors within one sigma", detail)]
+    return [*cards, KeyFigure(one, "of errors within one sigma", detail)]
 
 
 def _format_error(share: float | None) -> str:
@@ -347,7 +359,7 @@ def _flight_numbers(run: RunData) -> dict[str, Any]:
         "position_sources": facts.position_sources,
         "height_datum": facts.height_datum,
         "height_datum_why": facts.height_datum_why,
-        "crs": name_crs(run),
+        "crs": _name_crs(run),
         "processing": [("Focal length", _describe_focal_lengths(run)), *list_origins(run)],
     }
 
@@ -384,3 +396,28 @@ def _output_numbers(run: RunData) -> dict[str, Any]:
             for method, by_reason in reasons.items()
         },
     }
+
+
+def list_origins(run: RunData) -> Iterator[tuple[str, str]]:
+    """A name and a text for the program, and for each kind of input."""
+    versions = {record.get("versions", {}).get("epitransfer") for record in run.records.values()}
+    yield "Program", f"EpiTransfer {', '.join(sorted(filter(None, versions)))}".strip()
+    tiles = ((run.metrics or {}).get("coverage") or {}).get("tiles", ())
+    used_tiles = {
+        "score.lidar": [tile["file"] for tile in tiles if tile["state"] == TileState.USED],
+        "refine.reference": [tile.file for tile in run.recorded.refine.reference_tiles if tile.state == TileState.USED],
+    }
+    for label, keys in _INPUTS.items():
+        files = [file for key in keys for file in used_tiles.get(key) or as_list(run.setting(*key.split(".")))]
+        if names := list(dict.fromkeys(hide_folder(file) for file in files if isinstance(file, str))):
+            yield label, list_first(names)
+
+
+def _name_crs(run: RunData) -> str | None:
+    """That of the points, with its EPSG codes if it has any."""
+    name = run.recorded.fuse.crs
+    if run.points is None:
+        return name
+    parts = run.points.crs.sub_crs_list or [run.points.crs.to_2d()]
+    codes = list(takewhile(bool, (part.to_epsg() for part in parts)))
+    return f"{name} (EPSG:{'+'.join(map(str, codes))})" if codes else name

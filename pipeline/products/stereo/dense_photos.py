@@ -6,6 +6,8 @@ the flight, and an interrupted run continues.
 
 from __future__ import annotations
 
+import mmap
+import pickle
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
@@ -39,7 +41,7 @@ from epitransfer.pipeline.inputs.images.cache import WORKING_PX, read_luminance,
 from epitransfer.pipeline.inputs.images.false_colours import convert_to_grey
 from epitransfer.pipeline.inputs.images.fixed_pattern import hidden_pixels
 from epitransfer.pipeline.inputs.images.reading import prepare_grey, read_reduced, resize_image, to_full_pixels
-from epitransfer.pipeline.products.stereo.colours import balance_colours, sample_tones
+from epitransfer.pipeline.inputs.radiometry.balance import DARK, SeenValues, solve_balance, spread_gain
 from epitransfer.pipeline.products.stereo.completion import CompleteDepths, complete_depths
 from epitransfer.pipeline.products.stereo.consistency import STRIDE, CheckedDepths, RawDepths, check_depths
 from epitransfer.pipeline.products.stereo.dense_errors import SharedErrors, estimate_shared_errors, group_cells
@@ -48,12 +50,17 @@ from epitransfer.pipeline.products.stereo.drawing import LentMap, draw_maps, fin
 from epitransfer.pipeline.products.stereo.edges import ColourView, NearPhotos
 from epitransfer.pipeline.products.stereo.foliage import add_foliage, count_halvings, sweep_foliage
 from epitransfer.pipeline.products.stereo.options import DENSE_OPTIONS, DenseOptions
-from epitransfer.pipeline.products.stereo.record_files import read_record, write_record
 from epitransfer.pipeline.products.stereo.regions import Region, average_blocks, choose_blocks
 from epitransfer.pipeline.products.stereo.sparse_ghosts import SparseGhosts
 from epitransfer.pipeline.products.stereo.sweep import GreyView, search_depths
 from epitransfer.pipeline.products.stereo.view_selection import ViewPlan
 from epitransfer.pipeline.products.stereo.views import PinholeView
+
+# Cells along the longer side of a view.
+_CELLS = 40
+
+# Arrays begin with a line of the processor's cache. The last line of a file says where its index begins.
+_LINE = 64
 
 # Sigma of the distance from a point to the place whose depth its window measures, in pixels of the map.
 _ACROSS_PX = 0.3
@@ -389,3 +396,63 @@ def _tint(luminance: Bytes, small: Bytes) -> Bytes:
     colour = cv2.resize(cv2.cvtColor(small, cv2.COLOR_RGB2YCrCb), luminance.shape[::-1])
     cv2.insertChannel(luminance, colour, 0)
     return np.asarray(cv2.cvtColor(colour, cv2.COLOR_YCrCb2RGB), np.uint8)
+
+
+def write_record(path: Path, record: object) -> None:
+    """Writes the arrays of a record as they are, and pickles the rest."""
+    arrays: list[pickle.PickleBuffer] = []
+    rest = pickle.dumps(record, protocol=5, buffer_callback=arrays.append)
+    places = []
+    with path.open("wb") as file:
+        for array in arrays:
+            start = file.tell()
+            file.write(array.raw())
+            places.append(slice(start, file.tell()))
+            file.write(bytes(-file.tell() % _LINE))
+        index_start = file.tell()
+        pickle.dump((rest, places), file)
+        file.write(index_start.to_bytes(_LINE))
+
+
+def read_record(path: Path) -> Any:
+    """What `write_record` wrote, mapped into memory: most of it is not read. Changes do not reach the file."""
+    with path.open("rb") as file:
+        data = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY))
+    rest, places = pickle.loads(data[int.from_bytes(data[-_LINE:]) :])  # noqa: S301 - our own file
+    return pickle.loads(rest, buffers=[data[place] for place in places])  # noqa: S301
+
+
+def sample_tones(colour: Bytes, grey: Bytes) -> Singles:
+    """(rows, columns, 4) in coarse cells of a view: logarithms of its colours, and a weight that ends at its rim."""
+    size = [max(round(side * _CELLS / max(grey.shape)), 1) for side in grey.shape[::-1]]
+    inside = cv2.resize(np.minimum(grey, 1), size, interpolation=cv2.INTER_AREA) > 0
+    inset = cv2.distanceTransform(np.pad(inside, 1).astype(np.uint8), cv2.DIST_L1, 3)[1:-1, 1:-1]
+    return np.dstack([np.log(cv2.resize(colour, size, interpolation=cv2.INTER_AREA) + np.float32(DARK)), inset])
+
+
+def balance_colours(
+    view: PinholeView, colour: Bytes, inverse: Singles, tones: Singles, others: Iterable[tuple[PinholeView, Singles]]
+) -> Bytes:
+    """The colours of a view's samples, from their inverse depths and the `sample_tones` of all views."""
+    cells = cv2.resize(inverse, tones.shape[1::-1], interpolation=cv2.INTER_NEAREST_EXACT)
+    if not (known := (cells > 0.0) & (tones[..., 3] > 0.0)).any():
+        return colour
+    pixels = (np.argwhere(known) + 0.5) * STRIDE * inverse.shape / cells.shape
+    points = view.points(pixels[:, ::-1], 1.0 / cells[known])
+    found = np.array([tones[known], *(_look_up(other, theirs, points) for other, theirs in others)])
+    photos, places = np.nonzero(found[..., 3] > 0.0)
+    seen = SeenValues(photos, places, found[photos, places, :3], found[photos, places, 3])
+    balance = solve_balance(seen, len(found))
+    gain = spread_gain(tones[..., :3], known, balance.agreed[photos == 0], balance.offsets[0])
+    balanced = (colour + np.float32(DARK)) * cv2.resize(gain, colour.shape[1::-1]) + np.float32(0.5 - DARK)
+    return np.clip(balanced, 0, 255).astype(np.uint8)
+
+
+def _look_up(view: PinholeView, tones: Singles, p_in_enu_m: AnyArray) -> AnyArray:
+    """The tones (n, 4) of points; their weight is 0 outside the view."""
+    pixels = np.nan_to_num(view.project(p_in_enu_m)[0], nan=-1.0)
+    cells = (pixels + 0.5) * tones.shape[1::-1] / (view.pinhole.width, view.pinhole.height) - 0.5
+    u, v = cells.T[:, None].astype(np.float32)
+    found = cv2.remap(tones, u, v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)[0]
+    found[:, 3] *= view.pinhole.contains(pixels)
+    return found

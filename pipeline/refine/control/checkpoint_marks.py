@@ -9,7 +9,7 @@ import numpy as np
 
 from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.inputs.control_points import GroundControlPoint
-from epitransfer.pipeline.refine.control.gcp_solver import GcpError, SurveyedFlight, describe_mistakes
+from epitransfer.pipeline.refine.control.gcp_solver import GcpError, MarkedFlight, describe_mistakes
 from epitransfer.pipeline.refine.control.mark_intersection import REFINED_MISS_RAD, intersect_marks
 
 
@@ -28,11 +28,11 @@ def describe_stray_marks(points: Sequence[GroundControlPoint], flight: Flight) -
     return describe_mistakes(_move_to_marks(points, flight), np.zeros(3))
 
 
-def _move_to_marks(points: Sequence[GroundControlPoint], flight: Flight) -> SurveyedFlight:
+def _move_to_marks(points: Sequence[GroundControlPoint], flight: Flight) -> MarkedFlight:
     """The points at the places where most of their marks meet, or else where all of them come nearest."""
-    nearest_m = SurveyedFlight(points, flight).intersect_marks()
+    nearest_m = MarkedFlight(points, flight).intersect_marks()
     moved = []
     for number, point in enumerate(points):
         met = intersect_marks(point, flight.refined_poses, flight.cameras, REFINED_MISS_RAD)
         moved.append(replace(point, surveyed_m=met.position if met else nearest_m.get(number, point.surveyed_m)))
-    return SurveyedFlight(moved, flight)
+    return MarkedFlight(moved, flight)

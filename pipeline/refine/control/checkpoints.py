@@ -20,7 +20,7 @@ from epitransfer.pipeline.refine.control.gcp_solver import (
     FEWEST_POINTS,
     GcpError,
     GcpResiduals,
-    SurveyedFlight,
+    MarkedFlight,
     check_control_points,
     gcp_statistics,
     warn_of_shift,
@@ -55,7 +55,7 @@ def fit_reference_shift(points: Sequence[GroundControlPoint], flight: Flight, wh
             hint="check the photo names in this file; if they are right, add control points "
             f"(at least {FEWEST_POINTS - len(points)} more), spread over the site",
         )  # fmt: skip
-    seen = SurveyedFlight(points, flight)
+    seen = MarkedFlight(points, flight)
     shift, covariance, errors = seen.fit_shift()
     residuals, warnings = check_control_points(seen, seen.errors_px(np.zeros(3)), shift, where, FEWEST_POINTS)
     poses = np.array([np.diag(flight.pose_covariances.between(frame, frame))[3:] for frame in set(seen.frames)])

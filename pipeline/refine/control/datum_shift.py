@@ -18,7 +18,7 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose, MeasuredPose, PoseCovariances
 from epitransfer.pipeline.inputs.control_points import GroundControlPoint
 from epitransfer.pipeline.refine.control.agreement import Comparison
-from epitransfer.pipeline.refine.control.gcp_solver import SurveyedFlight
+from epitransfer.pipeline.refine.control.gcp_solver import MarkedFlight
 from epitransfer.pipeline.refine.control.limits import FREE_M, OUTLIER_SIGMAS
 
 Pose = TypeVar("Pose", bound=CameraPose)
@@ -99,7 +99,7 @@ def _find_shift(
     own = {name: _with_common_sigma(log.logged_poses[name], np.zeros(3)) for one in points for name in one.frames}
     if points:
         errors = PoseCovariances.from_measured_poses(own, np.zeros((0, 2), np.int64))
-        seen = SurveyedFlight(points, replace(log, cameras=cameras, refined_poses=poses, pose_covariances=errors))
+        seen = MarkedFlight(points, replace(log, cameras=cameras, refined_poses=poses, pose_covariances=errors))
         if seen.determines_shift:
             return -seen.fit_shift()[0]
     raise MissingInformationError(

@@ -213,7 +213,7 @@ class GcpError:
     listed: ListedPoint | None = None
 
 
-class SurveyedFlight:
+class MarkedFlight:
     """Control points in the photos of a flight with refined poses. Arrays have one row per pixel."""
 
     def __init__(self, points: Sequence[GroundControlPoint], flight: Flight, blunders: Sequence[str] = ()) -> None:
@@ -352,14 +352,14 @@ def reprojection_errors_px(flight: Flight, frames: Sequence[str], places_m: Floa
 
 
 def check_control_points(
-    seen: SurveyedFlight,
+    seen: MarkedFlight,
     before_px: Floats,
     shift_m: Floats,
     where: str,
     fewest: int = 0,
     *,
     is_held: bool = False,
-    unheld: SurveyedFlight | None = None,
+    unheld: MarkedFlight | None = None,
 ) -> tuple[list[GcpResiduals], list[str]]:
     """The errors at each point, and a warning about mistakes; raises an error if most pixels do not fit.
 
@@ -374,7 +374,7 @@ def check_control_points(
         for point, of in zip(seen.points, rows, strict=True)
     ]
 
-    def limit_px(one: SurveyedFlight, *, with_poses: bool = True) -> float:
+    def limit_px(one: MarkedFlight, *, with_poses: bool = True) -> float:
         return max(_USUAL_PX, OUTLIER_SIGMAS * float(np.median(one.expected_px(shift_m, with_poses=with_poses))))
 
     allowed = limit_px(seen, with_poses=not is_held)
@@ -398,13 +398,13 @@ def check_control_points(
     return found, [f"{text}: {mistakes}. Check image, name and coordinates"] if mistakes else []
 
 
-def describe_mistakes(seen: SurveyedFlight, shift_m: Floats) -> str:
+def describe_mistakes(seen: MarkedFlight, shift_m: Floats) -> str:
     """The points with a mark that does not fit, each with its worst photo; empty if all fit."""
     errors_px, wrong = seen.errors_px(shift_m), np.unique(seen.point[seen.find_mistakes(shift_m)])
     return "; ".join(_describe(seen, number, errors_px, shift_m) for number in wrong.tolist())
 
 
-def _describe(seen: SurveyedFlight, number: int, errors_px: Floats, shift_m: Floats) -> str:
+def _describe(seen: MarkedFlight, number: int, errors_px: Floats, shift_m: Floats) -> str:
     """A point with its largest error, and another point that fits its pixels."""
     point, errors_px = seen.points[number], errors_px[seen.point == number]
     text = f"{point.name} ({_format_px(float(np.max(errors_px)))} in {point.frames[int(np.argmax(errors_px))]}"
@@ -433,10 +433,10 @@ def rearrange_pixels(
         yield text, [rearranged(point, swapped) for point in points]
 
 
-def _find_usual_mistake(seen: SurveyedFlight, allowed_px: float) -> str:
+def _find_usual_mistake(seen: MarkedFlight, allowed_px: float) -> str:
     """The common mistake that explains the errors; "" if there is none."""
     for text, points in rearrange_pixels(seen.points, seen.flight.cameras):
-        other = SurveyedFlight(points, seen.flight)
+        other = MarkedFlight(points, seen.flight)
         # Pixels outside the photo may have no ray.
         if np.isfinite(other.rays.xy).all() and np.median(other.errors_px(other.fit_shift()[0])) <= allowed_px:
             return text

@@ -13,7 +13,7 @@ from epitransfer.pipeline.core.facts import SiteGrid
 from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats
 from epitransfer.pipeline.inputs.control_points import GroundControlPoint
-from epitransfer.pipeline.refine.control.gcp_solver import FEWEST_POINTS, SurveyedFlight
+from epitransfer.pipeline.refine.control.gcp_solver import FEWEST_POINTS, MarkedFlight
 from epitransfer.pipeline.refine.control.limits import MISTAKE_SIGMAS, MOST_SCALE_ERROR, OUTLIER_SIGMAS
 
 # The largest misfit of the points, as a share of their spread.
@@ -27,7 +27,7 @@ def calibrate_site(points: Sequence[GroundControlPoint], flight: Flight, where: 
 
     The grid keeps its lengths. The scale only shows how far the log was off, or that the unit is wrong.
     """
-    seen = SurveyedFlight(points, flight)
+    seen = MarkedFlight(points, flight)
     found = seen.intersect_marks()
     if len(found) < FEWEST_POINTS:
         raise MissingInformationError(
@@ -60,7 +60,7 @@ def calibrate_site(points: Sequence[GroundControlPoint], flight: Flight, where: 
     )
 
 
-def _fit_marks(seen: SurveyedFlight, middle: Floats, turn: complex, place: Floats) -> tuple[complex, Floats]:
+def _fit_marks(seen: MarkedFlight, middle: Floats, turn: complex, place: Floats) -> tuple[complex, Floats]:
     """Improves scale, rotation and the ENU place (3,) of a site's middle: marks show directions better than depths."""
     around = seen.surveyed_m - middle
 

@@ -42,6 +42,7 @@ from epitransfer.pipeline.refine.flight.error_model import (
     with_possible_drift,
 )
 from epitransfer.pipeline.refine.flight.lens_calibration import LensCalibration
+from epitransfer.pipeline.refine.flight.observation_groups import VerticalObservation
 from epitransfer.pipeline.refine.flight.observations import Iterate, Observations, list_variance_components
 from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from epitransfer.pipeline.refine.flight.reference_control import ReferenceControl
@@ -55,7 +56,6 @@ from epitransfer.pipeline.refine.flight.variance_components import (
     solve_rounds,
     solve_with_variance_components,
 )
-from epitransfer.pipeline.refine.flight.vertical_observation import VerticalObservation
 from epitransfer.pipeline.refine.pair.refined_pair import RefinedFrame
 
 

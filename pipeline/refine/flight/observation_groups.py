@@ -8,7 +8,9 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from epitransfer.pipeline.core.facts import ObservationGroup, ObservationKind, require
+from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
+from epitransfer.pipeline.core.geometry.level_images import observe_vertical
 from epitransfer.pipeline.refine.control.gcp_solver import SIGMA_PX, eliminate_point, mark_derivatives, triangulate
 from epitransfer.pipeline.refine.control.limits import MISTAKE_SIGMAS
 from epitransfer.pipeline.refine.feature_tracks import load_stored
@@ -17,6 +19,8 @@ from epitransfer.pipeline.refine.flight.observations import AnyNetwork, Iterate,
 from epitransfer.pipeline.refine.flight.surface_ties import SurfaceTies, Triangulation
 from epitransfer.pipeline.refine.sparse_cholesky import LinearSystem
 from epitransfer.pipeline.refine.variance_test import LIMIT, describe_group, measure_excess
+
+_UP = np.array([0.0, 0.0, 1.0])
 
 # Kind, part, unit, and the axes in `own_errors`.
 _OF_LOG = (
@@ -271,3 +275,29 @@ def _find_limit(lengths: Floats) -> float:
 def _pool_sigmas(sigmas: Floats, redundancy: Floats) -> float:
     """The sigma of the mean weight. Sigmas are larger in turns, and their median would overstate an even noise."""
     return float(np.average(sigmas**-2.0, weights=redundancy) ** -0.5)
+
+
+@dataclass(frozen=True, slots=True)
+class VerticalObservation(ObservationEquations):
+    """One observation of the whole map. Each of its m frames has a share, which is too weak to bend the shape."""
+
+    frames: Ints  # (m,)
+    level_in_camera: Floats  # (m, k, 3) level directions on the axes of each camera, over their sigmas
+
+    @classmethod
+    def of(cls, log: Flight) -> VerticalObservation | None:
+        """From the initial poses; None unless the logged positions are all that levels the map."""
+        first = log.first_poses
+        _, tilts_replaced, positions_replaced = np.reshape([pose.replaced for pose in first.values()], (-1, 3)).T
+        if not tilts_replaced.all() or positions_replaced.all():
+            return None
+        frames = np.flatnonzero([name in first for name in log.priors])
+        rotations = np.array([first[name].rotation for name in log.priors if name in first])
+        level = observe_vertical(rotations, _UP)
+        return cls(frames, level @ rotations / np.sqrt(len(frames))) if len(level) else None
+
+    def linearise(self, at: Iterate) -> Iterator[Equations]:
+        """The level directions have no vertical part."""
+        level = self.level_in_camera @ at.state.placed.rotation[self.frames].swapaxes(1, 2)
+        by_rotation = np.cross(level, _UP)
+        yield self.frames[:, None], np.dstack([by_rotation, np.zeros_like(level)]), level @ _UP

@@ -18,7 +18,7 @@ from epitransfer.pipeline.refine.control.checkpoint_marks import describe_stray_
 from epitransfer.pipeline.refine.control.gcp_solver import (
     FEWEST_POINTS,
     GcpError,
-    SurveyedFlight,
+    MarkedFlight,
     check_control_points,
     gcp_statistics,
     reprojection_errors_px,
@@ -40,9 +40,9 @@ def check_gcps(
     points: Sequence[GroundControlPoint], log: Flight, refined: RefinedFlight, where: str, blunders: Sequence[str] = ()
 ) -> tuple[dict[str, Any], list[str]]:
     """Statistics and warnings about the control points of a refined flight; raises an error if they do not fit."""
-    logged, seen = log.priors, SurveyedFlight(points, with_refined_poses(log, refined), blunders)
+    logged, seen = log.priors, MarkedFlight(points, with_refined_poses(log, refined), blunders)
     errors = PoseCovariances.from_measured_poses(logged, np.zeros((0, 2), np.int64))
-    unheld = SurveyedFlight(points, replace(log, refined_poses=logged, pose_covariances=errors))
+    unheld = MarkedFlight(points, replace(log, refined_poses=logged, pose_covariances=errors))
     before_px = reprojection_errors_px(unheld.flight, seen.frames, seen.surveyed_m, seen.pixels)
     residuals, warnings = check_control_points(seen, before_px, np.zeros(3), where, is_held=True, unheld=unheld)
     moved = np.mean([refined.frames[name].placed.centre - pose.centre for name, pose in logged.items()], axis=0)
@@ -65,7 +65,7 @@ def check_gcps(
     return statistics | layout | {"left_out": left_out}, warnings + warn_of_shift("flight", moved, sigma)
 
 
-def _judge_layout(seen: SurveyedFlight, rejected: Sequence[str]) -> dict[str, bool]:
+def _judge_layout(seen: MarkedFlight, rejected: Sequence[str]) -> dict[str, bool]:
     """`in_row` and `in_corner` of a `ControlFit`. The middles of the photos on the ground stand for the map."""
     places = np.array([point.surveyed_m[:2] for point in seen.points if point.name not in rejected]).reshape(-1, 2)
     if not len(places):

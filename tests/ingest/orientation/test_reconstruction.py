@@ -10,7 +10,7 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose, MeasuredPose
 from epitransfer.pipeline.core.geometry.rotations import enu_from_cam
 from epitransfer.pipeline.core.workers.work import Work
-from epitransfer.pipeline.ingest.orientation.guided_matching import GuidedPair, match_guided
+from epitransfer.pipeline.ingest.orientation.guided_matching import PredictedPair, match_guided
 from epitransfer.pipeline.ingest.orientation.links import LinkedPhoto, link_by_poses
 from epitransfer.pipeline.ingest.orientation.model_checks import cut_hinges, filter_links, measure_unfit_share
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES
@@ -129,7 +129,7 @@ def features(pixels, descriptors):
 
 def guide(poses):
     ties = np.column_stack([PIXELS[1], HEIGHT_M - POINTS[:, 2]])[LENS.contains(PIXELS[1])]
-    return GuidedPair(photo(1), photo(0, poses), ties)
+    return PredictedPair(photo(1), photo(0, poses), ties)
 
 
 def test_guided_matching_tells_equal_features_apart_by_their_places():

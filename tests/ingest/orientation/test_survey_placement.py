@@ -12,7 +12,7 @@ from epitransfer.pipeline.core.errors import InputError, MissingInformationError
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.rotations import rotation_from_vector
 from epitransfer.pipeline.ingest.orientation.placement import Similarity
-from epitransfer.pipeline.ingest.orientation.survey_placement import SurveyFit, fit_survey
+from epitransfer.pipeline.ingest.orientation.survey_placement import ControlPlacement, fit_survey
 from epitransfer.pipeline.inputs.control_points import GroundControlPoint
 from tests.support.flights import SMALL
 from tests.support.scenes.marked_survey import ROW, SPREAD, mark_points, true_poses
@@ -21,7 +21,7 @@ LEVELLED = Similarity(1.3, rotation_from_vector(np.array([0.0, 0.0, 2.0])), np.a
 TILTED = replace(LEVELLED, rotation=rotation_from_vector(np.array([1.4, 0.0, 0.0])) @ LEVELLED.rotation)
 
 
-def fit(points: Sequence[GroundControlPoint], model: Similarity = LEVELLED) -> tuple[SurveyFit, float]:
+def fit(points: Sequence[GroundControlPoint], model: Similarity = LEVELLED) -> tuple[ControlPlacement, float]:
     """The fit, and the largest error that it leaves at a camera, m."""
     found = fit_survey(points, true_poses(model), "list")
     centres = np.array([pose.centre for pose in true_poses().values()])

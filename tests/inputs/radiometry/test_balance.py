@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from epitransfer.pipeline.inputs.radiometry.balance import LOCAL, WIDE, Observations, solve_balance
+from epitransfer.pipeline.inputs.radiometry.balance import LOCAL, WIDE, SeenValues, solve_balance
 
 
 def strip(offsets, rng):
@@ -12,7 +12,7 @@ def strip(offsets, rng):
     places = 10 * photos + np.tile(np.arange(30), len(offsets))
     ground = rng.normal(0.0, 3.0, places.max() + 1)
     values = ground[places] + offsets[photos] + rng.normal(0.0, 0.01, len(places))
-    return Observations(photos, places, values[:, None], np.ones(len(places))), ground[places]
+    return SeenValues(photos, places, values[:, None], np.ones(len(places))), ground[places]
 
 
 def test_offsets_come_back_but_for_their_mean():
@@ -40,5 +40,5 @@ def test_a_slope_that_every_photo_has_adds_up_to_no_ramp():
 
 @pytest.mark.parametrize("count", [0, 3])
 def test_photos_without_overlap_stay_as_they_are(count):
-    seen = Observations(np.arange(count), np.arange(count), np.ones((count, 3)), np.ones(count))
+    seen = SeenValues(np.arange(count), np.arange(count), np.ones((count, 3)), np.ones(count))
     assert not solve_balance(seen, 4).offsets.any()

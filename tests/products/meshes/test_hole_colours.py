@@ -3,7 +3,7 @@
 import cv2
 import numpy as np
 
-from epitransfer.pipeline.products.meshes.hole_colours import colour_holes, paint_vertices
+from epitransfer.pipeline.products.meshes.textures import colour_holes, paint_vertices
 from epitransfer.pipeline.products.meshes.triangles import Mesh, join_meshes
 
 

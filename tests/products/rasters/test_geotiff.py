@@ -8,12 +8,12 @@ from pyproj import CRS
 from rasterio.enums import Resampling
 
 from epitransfer.pipeline.products.rasters import tiff_file
-from epitransfer.pipeline.products.rasters.geotiff import Band, RasterTile, write_blocks, write_cog
+from epitransfer.pipeline.products.rasters.geotiff import RasterBand, RasterTile, write_blocks, write_cog
 from epitransfer.pipeline.products.rasters.grid import Grid
 from epitransfer.pipeline.products.rasters.tiff_blocks import BlockLayout
 
 GRID, UTM = Grid(500_000.0, 4_000_000.0, 0.5, 524, 1100), CRS("EPSG:32617")
-RGB = [Band(name) for name in ("red", "green", "blue")]
+RGB = [RasterBand(name) for name in ("red", "green", "blue")]
 ROW, COLUMN = np.indices(GRID.shape)
 # With a hole, and with a block that is empty.
 VALID = (np.hypot(ROW - 200, COLUMN - 500) > 90) & ((ROW < 512) | (COLUMN < 512))

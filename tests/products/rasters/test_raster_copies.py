@@ -8,7 +8,7 @@ from pyproj import CRS
 from scipy.ndimage import gaussian_filter
 
 from epitransfer.pipeline.core.workers.work import Work
-from epitransfer.pipeline.products.rasters.geotiff import JPEG_QUALITY, Band, write_blocks
+from epitransfer.pipeline.products.rasters.geotiff import JPEG_QUALITY, RasterBand, write_blocks
 from epitransfer.pipeline.products.rasters.grid import Grid
 from epitransfer.pipeline.products.rasters.raster_copies import StoredRaster
 from epitransfer.pipeline.products.rasters.tiff_blocks import BlockLayout, RasterTile
@@ -16,7 +16,7 @@ from epitransfer.pipeline.quality.verdict import Judgement
 
 GRID = Grid(500_000.0, 4_000_000.0, 0.1, 600, 1100)
 AREA = shapely.Point(500_051.23, 3_999_971.17).buffer(21.0)
-BANDS = [Band(name, "1", {"CENTRAL_WAVELENGTH_UM": "0.5"}) for name in ("red", "green", "blue")]
+BANDS = [RasterBand(name, "1", {"CENTRAL_WAVELENGTH_UM": "0.5"}) for name in ("red", "green", "blue")]
 LAYOUTS = {
     "jpeg": BlockLayout(GRID, 3, "uint8", JPEG_QUALITY),
     "alpha": BlockLayout(GRID, 3, "uint8", alpha=True),

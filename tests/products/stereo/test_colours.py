@@ -4,7 +4,7 @@ import numpy as np
 
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose
-from epitransfer.pipeline.products.stereo.colours import balance_colours, sample_tones
+from epitransfer.pipeline.products.stereo.dense_photos import balance_colours, sample_tones
 from epitransfer.pipeline.products.stereo.views import PinholeView
 
 

@@ -12,9 +12,9 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.products.stereo.completion import CompleteDepths
 from epitransfer.pipeline.products.stereo.consistency import RawDepths
+from epitransfer.pipeline.products.stereo.dense_photos import read_record, write_record
 from epitransfer.pipeline.products.stereo.drawing import LentMap, draw_maps, find_rough, sketch_map
 from epitransfer.pipeline.products.stereo.options import DENSE_OPTIONS
-from epitransfer.pipeline.products.stereo.record_files import read_record, write_record
 from epitransfer.pipeline.products.stereo.regions import Region, choose_blocks
 from epitransfer.pipeline.products.stereo.sweep import GreyView, search_depths
 from epitransfer.pipeline.products.stereo.view_selection import plan_views

@@ -13,10 +13,10 @@ from epitransfer.pipeline.inputs.control_points import GroundControlPoint
 from epitransfer.pipeline.refine.control.length_observations import ObservedLength
 from epitransfer.pipeline.refine.feature_tracks import FeatureTracks, TrackShard
 from epitransfer.pipeline.refine.flight.bundle_problem import BundleProblem
+from epitransfer.pipeline.refine.flight.observation_groups import VerticalObservation
 from epitransfer.pipeline.refine.flight.observations import Iterate
 from epitransfer.pipeline.refine.flight.surface_ties import PairPoints, SurfaceTies
 from epitransfer.pipeline.refine.flight.systematic_errors import CLOCK, LEVER
-from epitransfer.pipeline.refine.flight.vertical_observation import VerticalObservation
 from epitransfer.pipeline.refine.sparse_cholesky import LinearSystem
 from tests.support.scenes.refinement_scenes import placement
 

@@ -8,7 +8,7 @@ import pytest
 from pyproj import CRS
 
 from epitransfer.pipeline.core.errors import InputError, UsageError
-from epitransfer.pipeline.products.rasters.geotiff import Band, write_model
+from epitransfer.pipeline.products.rasters.geotiff import RasterBand, write_model
 from epitransfer.pipeline.products.rasters.grid import Grid
 from epitransfer.pipeline.products.rasters.tiff_blocks import BlockLayout
 from epitransfer.stages.engine.tasks import Scheduler, Task
@@ -64,6 +64,6 @@ def test_threads_that_write_rasters_neither_warn_nor_change_the_filters():
     layout, crs = BlockLayout(Grid(5e5, 4e6, 1.0, 2, 2), 1), CRS(32617)
     with warnings.catch_warnings(record=True, action="always") as caught, ThreadPoolExecutor(4) as threads:
         before = list(warnings.filters)
-        list(threads.map(lambda _: write_model(crs, layout, [Band("height")], {}), range(40)))
+        list(threads.map(lambda _: write_model(crs, layout, [RasterBand("height")], {}), range(40)))
         assert warnings.filters == before
     assert [one.category.__name__ for one in caught if "Georeferenced" in one.category.__name__] == []

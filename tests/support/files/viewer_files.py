@@ -7,7 +7,7 @@ import numpy as np
 
 from epitransfer.pipeline.core.geodesy.crs import output_transform
 from epitransfer.pipeline.core.geodesy.enu import EnuFrame
-from epitransfer.pipeline.products.rasters.geotiff import Band, RasterTile, write_cog
+from epitransfer.pipeline.products.rasters.geotiff import RasterBand, RasterTile, write_cog
 from epitransfer.pipeline.products.rasters.grid import Grid
 from epitransfer.pipeline.quality.verdict import Doubt, Judgement, VerdictReason
 
@@ -42,7 +42,7 @@ def depth_in_hole(row, column):
 
 def write_raster(path, transform, grid, names, values, valid=None):
     tiles = [RasterTile(grid, values, valid)]
-    write_cog(path, transform.crs, grid, [Band(name) for name in names], tiles, dtype=values.dtype.name)
+    write_cog(path, transform.crs, grid, [RasterBand(name) for name in names], tiles, dtype=values.dtype.name)
     return path
 
 

@@ -20,9 +20,9 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.example.example import SyntheticFlight
 from epitransfer.pipeline.example.flight import ALL_ERRORS, simulate_trajectory
 from epitransfer.pipeline.example.renderer import CAMERA
-from epitransfer.pipeline.example.site import FOOTING_M, Area, Hill, Site, Terrain, enu_from_flight_axes
+from epitransfer.pipeline.example.site import FOOTING_M, GroundPatch, Hill, Site, Terrain, enu_from_flight_axes
 from epitransfer.pipeline.example.solids import SIDE, Building, FacePoints, Pole, Solid, dot, squared_distance_to_line
-from epitransfer.pipeline.example.surfaces import Cells, Panels, Surface
+from epitransfer.pipeline.example.surfaces import Cells, Material, Panels
 
 # About 600 m north of the first site, in the same UTM zone and at the same height.
 LAWN_ORIGIN = EnuFrame(37.5055, -78.3, 120.0)
@@ -45,24 +45,24 @@ _TREES_M = (
 _BUSHES_M = ((34.0, -41.0, 1.3), (33.6, -38.4, 1.0), (35.0, 1.6, 1.1))
 
 _TUFTS_M, _PATCHES_M = (0.03, 0.06, 0.12, 0.24, 0.48), (1.9, 4.3, 11.0)
-_GRASS = Surface((88.0, 118.0, 60.0), noise=((_TUFTS_M, 0.032), (_PATCHES_M, 0.016)))
-_ROUGH_GRASS = Surface((104.0, 116.0, 68.0), noise=((_TUFTS_M, 0.058), (_PATCHES_M, 0.029)))
-_SLABS = Surface((150.0, 146.0, 138.0), cells=Cells((0.5, 0.5), joint_m=0.012, joint=-0.2))
+_GRASS = Material((88.0, 118.0, 60.0), noise=((_TUFTS_M, 0.032), (_PATCHES_M, 0.016)))
+_ROUGH_GRASS = Material((104.0, 116.0, 68.0), noise=((_TUFTS_M, 0.058), (_PATCHES_M, 0.029)))
+_SLABS = Material((150.0, 146.0, 138.0), cells=Cells((0.5, 0.5), joint_m=0.012, joint=-0.2))
 # The mower drives at an angle to the flight, so that no stripe is parallel to a baseline.
 _STRIPES = replace(_GRASS, cells=Cells((2.1, 0.0), spread=0.04, soft_m=0.3))
 _LAWN_AREAS = (
-    Area(*LAWN_M, _STRIPES, turn_rad=float(np.radians(28.0)), soft_m=0.5),
-    Area((-np.inf, np.inf), (-37.4, -35.6), _SLABS),
+    GroundPatch(*LAWN_M, _STRIPES, turn_rad=float(np.radians(28.0)), soft_m=0.5),
+    GroundPatch((-np.inf, np.inf), (-37.4, -35.6), _SLABS),
 )
 _DIRT = (((0.06, 0.12, 0.24, 0.48), 0.021), ((1.7, 4.1, 9.0), 0.009))
-_SHEETS = Surface((164.0, 167.0, 170.0), noise=_DIRT, cells=Cells((0.6, 0.0), 0.025, -0.048, spread=0.01), rim_m=0.25)
+_SHEETS = Material((164.0, 167.0, 170.0), noise=_DIRT, cells=Cells((0.6, 0.0), 0.025, -0.048, spread=0.01), rim_m=0.25)
 _GATES = Panels(
     (21.0, 14.0), (2.0, 4.0), (2.0, 4.0), share=1.0, colours=((92.0, 104.0, 120.0), (92.0, 104.0, 120.0)), spread=0.0
 )
-_CLADDING = Surface((150.0, 156.0, 160.0), noise=_DIRT, cells=Cells((0.33, 0.0), 0.04, -0.05), panels=_GATES)
-_DOME, _KERB = Surface((206.0, 212.0, 216.0), rim_m=0.12), Surface((138.0, 140.0, 142.0))
-_METAL, _BARK = Surface((148.0, 150.0, 152.0)), Surface((96.0, 84.0, 70.0))
-_LEAVES = Surface((78.0, 98.0, 56.0), noise=(((0.1, 0.2, 0.4, 0.8), 0.06),))
+_CLADDING = Material((150.0, 156.0, 160.0), noise=_DIRT, cells=Cells((0.33, 0.0), 0.04, -0.05), panels=_GATES)
+_DOME, _KERB = Material((206.0, 212.0, 216.0), rim_m=0.12), Material((138.0, 140.0, 142.0))
+_METAL, _BARK = Material((148.0, 150.0, 152.0)), Material((96.0, 84.0, 70.0))
+_LEAVES = Material((78.0, 98.0, 56.0), noise=(((0.1, 0.2, 0.4, 0.8), 0.06),))
 
 
 def lawn_site(seed: int) -> Site:

@@ -12,11 +12,11 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import MeasuredPose
 from epitransfer.pipeline.example.renderer import Renderer, Shader, add_sensor_noise, camera_rays
 from epitransfer.pipeline.example.site import ORIGIN, Site, Terrain
-from epitransfer.pipeline.example.surfaces import Surface, octaves
+from epitransfer.pipeline.example.surfaces import Material, octaves
 from tests.support.scenes.feature_scenes import pose
 
 PLANE_CAMERA = Camera("pinhole", 800, 600, 700.0, 702.0, 401.0, 298.0)
-_GROUND = Surface((125.0, 125.0, 125.0), noise=((octaves(0.08, 6), 0.12),))
+_GROUND = Material((125.0, 125.0, 125.0), noise=((octaves(0.08, 6), 0.12),))
 
 
 @dataclass(frozen=True)

@@ -19,17 +19,17 @@ from scipy.spatial.transform import Rotation
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.example.renderer import Renderer, Shader, add_sensor_noise, camera_rays
-from epitransfer.pipeline.example.site import FINE_M, ORIGIN, Area, Hill, Site, Terrain, enu_from_flight_axes
+from epitransfer.pipeline.example.site import FINE_M, ORIGIN, GroundPatch, Hill, Site, Terrain, enu_from_flight_axes
 from epitransfer.pipeline.example.solids import SIDE, TOP, Building, FacePoints, dot
-from epitransfer.pipeline.example.surfaces import Cells, Surface, octaves
+from epitransfer.pipeline.example.surfaces import Cells, Material, octaves
 from tests.support.scenes.park import EXACT
 
 CAMERA = Camera("pinhole", 1000, 750, 760.0, 760.0, 499.5, 374.5)
 FLYING_M, PLOT_M, HALF_M = 55.0, 20.0, 40.0
 _WIND_M = 0.04
-_LAWN = Surface((104.0, 128.0, 72.0), noise=((FINE_M, 0.10), ((6.0, 13.0), 0.05)), spots=(150.0, 132.0, 98.0))
-_ROAD = Surface((112.0, 111.0, 114.0), noise=((FINE_M, 0.06),))
-_WALL = Surface((190.0, 176.0, 156.0), noise=((octaves(0.025, 9), 0.07),))
+_LAWN = Material((104.0, 128.0, 72.0), noise=((FINE_M, 0.10), ((6.0, 13.0), 0.05)), spots=(150.0, 132.0, 98.0))
+_ROAD = Material((112.0, 111.0, 114.0), noise=((FINE_M, 0.06),))
+_WALL = Material((190.0, 176.0, 156.0), noise=((octaves(0.025, 9), 0.07),))
 _ROOFS = ((150.0, 84.0, 66.0), (96.0, 100.0, 108.0), (170.0, 164.0, 154.0), (70.0, 66.0, 64.0), (84.0, 122.0, 92.0))
 _LEAVES = ((62.0, 98.0, 44.0), (84.0, 116.0, 52.0), (48.0, 72.0, 50.0), (96.0, 112.0, 60.0), (156.0, 104.0, 48.0))
 _PAINTS = ((200.0, 200.0, 204.0), (150.0, 36.0, 32.0), (40.0, 60.0, 120.0), (50.0, 50.0, 52.0))
@@ -75,7 +75,7 @@ class Plant:
 
     centres: Floats  # (n, 3)
     radii: Floats  # (n,)
-    side: Surface
+    side: Material
     las_class = 5
 
     @property
@@ -123,10 +123,10 @@ def build_suburb(seed: int) -> Site:
         solids.append(_grow(rng, terrain, middle + _at_angle(rng, 9.5), rng.uniform(0.8, 1.3), -0.7))
     for number, forward in enumerate(np.arange(-36.0, 37.0, 9.0)):
         half_m, height_m = ((3.0, 1.05), 2.5) if number % 4 == 0 else ((2.2, 0.9), 1.4)
-        paint = Surface(_PAINTS[number % len(_PAINTS)], noise=((FINE_M, 0.04),))
+        paint = Material(_PAINTS[number % len(_PAINTS)], noise=((FINE_M, 0.04),))
         box = terrain.build((forward, rng.choice([-2.0, 2.0])), half_m, 0.0, height_m, paint, paint)
         solids.append(Vehicle(*(getattr(box, name) for name in Building.__slots__)))
-    roads = Area((-np.inf, np.inf), (-3.5, 3.5), _ROAD), Area((-3.5, 3.5), (-np.inf, np.inf), _ROAD)
+    roads = GroundPatch((-np.inf, np.inf), (-3.5, 3.5), _ROAD), GroundPatch((-3.5, 3.5), (-np.inf, np.inf), _ROAD)
     return Site(ORIGIN, terrain, tuple(solids), _LAWN, roads, np.zeros((0, 3)), seed)
 
 
@@ -139,7 +139,7 @@ def _build_house(rng: np.random.Generator, terrain: Terrain, middle: Floats) -> 
     """Every second one has a lower wing."""
     contrast = rng.choice([0.08, 0.05, 0.015], p=[0.5, 0.35, 0.15])
     tiles = Cells((0.0, 0.9), joint_m=0.05, joint=-2.0 * contrast)
-    roof = Surface(_ROOFS[rng.integers(len(_ROOFS))], noise=((octaves(0.025, 9), contrast),), cells=tiles)
+    roof = Material(_ROOFS[rng.integers(len(_ROOFS))], noise=((octaves(0.025, 9), contrast),), cells=tiles)
     half_m, slope = rng.uniform((4.0, 3.0), (7.0, 5.0)), rng.choice([0.0, 0.4, 0.7, 1.0])
     ground_m, eaves_m = float(terrain.height(*middle)), rng.uniform(2.8, 8.0)
     ridge_m = ground_m + eaves_m + slope * half_m[1]
@@ -157,7 +157,7 @@ def _grow(rng: np.random.Generator, terrain: Terrain, place: Floats, radius_m: f
     outwards *= rng.uniform(0.65, 0.85, (len(outwards), 1)) * radius_m / np.linalg.norm(outwards, axis=1)[:, None]
     middle = np.array([*place, float(terrain.height(*place)) + trunk_m + radius_m])
     radii = np.append(0.65 * radius_m, rng.uniform(0.15, 0.3, len(outwards)) * radius_m)
-    leaves = Surface(_LEAVES[rng.integers(len(_LEAVES))], noise=((octaves(0.1, 4), 0.16),))
+    leaves = Material(_LEAVES[rng.integers(len(_LEAVES))], noise=((octaves(0.1, 4), 0.16),))
     return Plant(middle + np.vstack([np.zeros(3), outwards]), radii, leaves)
 
 

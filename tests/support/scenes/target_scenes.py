@@ -20,7 +20,7 @@ from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.geometry.rotations import enu_from_cam, rotation_from_vector
 from epitransfer.pipeline.inputs.readers.files import ImageNames
 from epitransfer.pipeline.inputs.readers.text.control_points import ControlPoint
-from epitransfer.pipeline.inputs.readers.text.survey_points import Survey
+from epitransfer.pipeline.inputs.readers.text.survey_points import SurveyList
 from epitransfer.pipeline.products.marking.ground_views import MappedGround, PosedPhoto
 from epitransfer.pipeline.products.marking.survey_marks import MarkedSurvey, MarkState, PosedMap
 
@@ -93,7 +93,7 @@ class TargetScene:
     """A map, and a survey from which it is off by `shift_m`, a rotation of 0.2° and a scale of 0.3 %."""
 
     site: PosedMap
-    survey: Survey
+    survey: SurveyList
     places_m: Floats  # (n, 3) of the points in the map
     true_photos: Sequence[PosedPhoto]  # The poses of the map are half a pixel off
 
@@ -178,12 +178,14 @@ def _write_photos(
     return photos
 
 
-def _survey(places_m: Floats, shift_m: Sequence[float], rng: np.random.Generator) -> Survey:
+def _survey(places_m: Floats, shift_m: Sequence[float], rng: np.random.Generator) -> SurveyList:
     level = (places_m[:, 0] + 1j * places_m[:, 1]) * 1.003 * np.exp(1j * np.radians(0.2))
     true_m = np.column_stack([level.real, level.imag, places_m[:, 2]]) - shift_m + rng.normal(0.0, 0.02, places_m.shape)
     latitude, longitude, height = _FRAME.geodetic_from_enu(true_m)
     xyz = np.column_stack([*Transformer.from_crs(4326, _CRS).transform(latitude, longitude), height]).round(3)
-    return Survey("survey.csv", _CRS, tuple(ControlPoint(f"p{k}", tuple(row)) for k, row in enumerate(xyz.tolist())))
+    return SurveyList(
+        "survey.csv", _CRS, tuple(ControlPoint(f"p{k}", tuple(row)) for k, row in enumerate(xyz.tolist()))
+    )
 
 
 def loosen(site: PosedMap, *, has_place: bool = False) -> PosedMap:

@@ -9,13 +9,14 @@ import struct
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from enum import Enum
 
-from epitransfer.pipeline.core.geodesy.sun import sun_elevation_rad
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import exposure_time
 from epitransfer.pipeline.inputs.readers.photos.photo_tags import Exif, Xmp, parse_numbers
 from epitransfer.pipeline.inputs.readers.photos.radiometry import USUAL_BITS, interpret_radiometry
+
+_J2000 = datetime(2000, 1, 1, 12, tzinfo=UTC)
 
 _FULL_SCALE = float(2**USUAL_BITS)
 # Larger numbers are damage, and would overflow single precision.
@@ -157,7 +158,7 @@ def _micasense(numbers: _Numbers, _tags: Mapping[str, str], at: _Exposure) -> Re
     scale = Scale.REFLECTANCE if level else Scale.ROUGH_REFLECTANCE
     if level and version < _LEVEL_SUN_SINCE.get(at.exif.model, ()):
         if at.taken and at.exif.latitude_deg is not None and at.exif.longitude_deg is not None:
-            elevation: tuple[float, ...] = (sun_elevation_rad(at.taken, at.exif.latitude_deg, at.exif.longitude_deg),)
+            elevation: tuple[float, ...] = (_sun_elevation_rad(at.taken, at.exif.latitude_deg, at.exif.longitude_deg),)
         else:
             elevation = numbers("SolarElevation")
             scale = Scale.ROUGH_REFLECTANCE
@@ -200,3 +201,23 @@ _MAKERS = {
     "SensorModel": _sequoia,
     "CalibrationMeasurement": _sequoia,
 }
+
+
+def _sun_elevation_rad(time: datetime, latitude_deg: float, longitude_deg: float) -> float:
+    """The angle of the sun above the horizon, without refraction. The time needs a zone.
+
+    These are the low-precision formulas of the Astronomical Almanac, accurate to about 0.01 deg.
+    """
+    days = (time - _J2000) / timedelta(days=1)
+    anomaly = math.radians(357.528 + 0.9856003 * days)
+    mean_longitude_deg = 280.460 + 0.9856474 * days
+    longitude = math.radians(mean_longitude_deg + 1.915 * math.sin(anomaly) + 0.020 * math.sin(2.0 * anomaly))
+    obliquity = math.radians(23.439 - 4e-7 * days)
+    right_ascension = math.atan2(math.cos(obliquity) * math.sin(longitude), math.cos(longitude))
+    declination = math.asin(math.sin(obliquity) * math.sin(longitude))
+    sidereal_deg = 280.46061837 + 360.98564736629 * days
+    hour_angle = math.radians(sidereal_deg + longitude_deg) - right_ascension
+    latitude = math.radians(latitude_deg)
+    polar = math.sin(latitude) * math.sin(declination)
+    equatorial = math.cos(latitude) * math.cos(declination) * math.cos(hour_angle)
+    return math.asin(max(-1.0, min(1.0, polar + equatorial)))

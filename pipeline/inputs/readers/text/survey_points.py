@@ -78,7 +78,7 @@ _ROW = "name, easting, northing, height"
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class SurveyList:
     """Surveyed points, and the marks that they have already."""
 
     where: str  # Path or URL of the file
@@ -91,12 +91,12 @@ class Survey:
     has_header: bool = False
 
 
-def load_survey(location: str, crs: CRS | None = None) -> Survey:
+def load_survey(location: str, crs: CRS | None = None) -> SurveyList:
     """Reads surveyed points from a path or URL. `crs` replaces the one that the file names."""
     return parse_survey(read_source(location, CONTROL_BYTES.most + 1), location, crs)
 
 
-def parse_survey(data: bytes, location: str, crs: CRS | None = None) -> Survey:
+def parse_survey(data: bytes, location: str, crs: CRS | None = None) -> SurveyList:
     """As `load_survey`, from the bytes of the file."""
     check_limit(CONTROL_BYTES, len(data), location)
     text = decode_text(data)
@@ -104,7 +104,7 @@ def parse_survey(data: bytes, location: str, crs: CRS | None = None) -> Survey:
     table = find_table(text, _is_header, _is_row)
     if _has_marks(text, table):
         listed = parse_control_points(data, location)
-        return Survey(
+        return SurveyList(
             location,
             crs or listed.crs,
             listed.points,
@@ -144,7 +144,7 @@ def parse_survey(data: bytes, location: str, crs: CRS | None = None) -> Survey:
     losses += describe_similar_names(point.name for point in points)
     reading = _describe_reading([table.header[index] for index in sorted(used)], crs, chosen.datum)
     unused_names = tuple(table.header[index] for index in unused)
-    return Survey(location, crs, points, (), tuple(losses), reading, unused_names, has_header)
+    return SurveyList(location, crs, points, (), tuple(losses), reading, unused_names, has_header)
 
 
 def _describe_reading(used: Sequence[str], crs: CRS | None, datum: str) -> str:

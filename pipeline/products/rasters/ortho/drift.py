@@ -22,7 +22,7 @@ import numpy as np
 from epitransfer.pipeline.core.flight import ImageFile
 from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, AnyArray, Floats, Ints, Singles
 from epitransfer.pipeline.core.geometry.robust_fit import find_median
-from epitransfer.pipeline.inputs.radiometry.balance import WIDE, Balance, Observations, solve_balance
+from epitransfer.pipeline.inputs.radiometry.balance import WIDE, Balance, SeenValues, solve_balance
 from epitransfer.pipeline.products.rasters.ortho.exposure import find_seen_cells, list_observations
 from epitransfer.pipeline.products.rasters.ortho.views import CoarseSite
 from epitransfer.pipeline.products.rasters.placed_photos import PlacedPhoto
@@ -109,7 +109,7 @@ def _find_axes(photo: PlacedPhoto) -> Floats:
     return np.asarray(map_from_cam[:2, :2] * sides / sides.max())
 
 
-def _list_overlap_residuals(seen: Observations, balance: Balance) -> tuple[Floats, Floats]:
+def _list_overlap_residuals(seen: SeenValues, balance: Balance) -> tuple[Floats, Floats]:
     """Where photos overlap: what a balance leaves of each column (n, 5), and weights (n,) that sum to one per photo.
 
     The errors within one photo are alike, so all its cells count as one measurement.
@@ -179,7 +179,7 @@ def _measure_noise(residuals: Floats) -> float:
     return float(np.fmax(SIGMA_PER_MAD * find_median(np.abs(residuals)), _NOISE_K))
 
 
-def _spread_sigma(site: CoarseSite, seen: Observations, balance: Balance, covariance: Floats) -> Singles:
+def _spread_sigma(site: CoarseSite, seen: SeenValues, balance: Balance, covariance: Floats) -> Singles:
     """See `Drift.ramp_k`. Errors of the slopes leave the mean of the map as it is."""
     cells, first = np.unique(seen.places, return_index=True)
     by_slopes = balance.agreed[first, 1:] - balance.agreed[first, 1:].mean(axis=0)

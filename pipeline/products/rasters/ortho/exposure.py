@@ -14,7 +14,7 @@ import numpy as np
 
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Bytes, Singles
 from epitransfer.pipeline.core.library_warnings import ignore_warnings
-from epitransfer.pipeline.inputs.radiometry.balance import DARK, Observations, solve_balance, spread_gain
+from epitransfer.pipeline.inputs.radiometry.balance import DARK, SeenValues, solve_balance, spread_gain
 from epitransfer.pipeline.products.rasters.ortho.drape import halve_values, interpolate
 from epitransfer.pipeline.products.rasters.ortho.views import CoarseSite, GroundView
 from epitransfer.pipeline.products.rasters.sight import Obstacles
@@ -100,16 +100,14 @@ def median_of_known(values: AnyArray, axis: int | tuple[int, int]) -> AnyArray:
         return np.asarray(np.nanmedian(values, axis=axis))
 
 
-def list_observations(
-    site: CoarseSite, samples: Sequence[Singles], shown: Sequence[Bools] | None = None
-) -> Observations:
+def list_observations(site: CoarseSite, samples: Sequence[Singles], shown: Sequence[Bools] | None = None) -> SeenValues:
     """The samples (rows, columns, bands) of all views, in those of their `shown` cells that have a value."""
     cells, parts = np.arange(site.height.size).reshape(site.grid.shape), []
     for number, (view, values) in enumerate(zip(site.views, samples, strict=True)):
         at = (shown[number] if shown else view.inset > 0.0) & np.isfinite(values).all(axis=2)
         places = cells[site.grid.slices(view.window)][at]
         parts.append((np.full(len(places), number), places, values[at], (view.inset * view.merit)[at]))
-    return Observations(*map(np.concatenate, zip(*parts, strict=True)))
+    return SeenValues(*map(np.concatenate, zip(*parts, strict=True)))
 
 
 def find_seen_cells(site: CoarseSite) -> list[Bools]:

@@ -37,7 +37,7 @@ from epitransfer.pipeline.products.rasters.clipping import (
     touches,
 )
 from epitransfer.pipeline.products.rasters.coverage import Coverage
-from epitransfer.pipeline.products.rasters.geotiff import JPEG_QUALITY, Band, RasterTile, write_blocks, write_cog
+from epitransfer.pipeline.products.rasters.geotiff import JPEG_QUALITY, RasterBand, RasterTile, write_blocks, write_cog
 from epitransfer.pipeline.products.rasters.grid import Grid, check_size
 from epitransfer.pipeline.products.rasters.ortho.bands import OrthoBands, equalise_exposures, select_photos
 from epitransfer.pipeline.products.rasters.ortho.choice import NO_PHOTO
@@ -91,9 +91,9 @@ _SAME_CELLS = 1.5
 _BLEND_CELLS = 4
 _PAINTED = ".painted"
 _SIGMA_BANDS = (
-    Band("sigma_horizontal", "m, one sigma of x and y together, including common errors of the map"),
-    Band("sigma_local", "m, one sigma of x and y together, from the surface and the pixels alone"),
-    Band("filled", "the share that is a filled hole, and has no sigma"),
+    RasterBand("sigma_horizontal", "m, one sigma of x and y together, including common errors of the map"),
+    RasterBand("sigma_local", "m, one sigma of x and y together, from the surface and the pixels alone"),
+    RasterBand("filled", "the share that is a filled hole, and has no sigma"),
 )
 
 
@@ -207,7 +207,7 @@ def draw_orthophoto(
     quality = JPEG_QUALITY if bands.are_colours and not lossless else None
     layout = BlockLayout(grid, len(bands.names), bands.dtype, quality, alpha=lossless and bands.are_colours)
     unit, of_bands, tags = values.unit if values else "", values.tags if values else (), {"VALUES": bands.meaning}
-    layers = [Band(name, unit, imagery) for name, imagery in zip_longest(bands.names, of_bands)]
+    layers = [RasterBand(name, unit, imagery) for name, imagery in zip_longest(bands.names, of_bands)]
     numbers = {image: number for number, image in enumerate(flight.images.values())}
     mends = plan_mends(patches, flight.images, site, surface)
     with TemporaryDirectory(dir=work.scratch, ignore_cleanup_errors=True) as folder:

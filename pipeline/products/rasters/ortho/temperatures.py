@@ -63,7 +63,7 @@ class ThermalSurvey:
 
 
 @dataclass(frozen=True, slots=True)
-class _Sample:
+class _TemperatureSample:
     celsius: Singles  # of the whole photo, reduced
     source: str
     conditions: tuple[float, ...]  # those of `Conditions` that its formula uses
@@ -77,8 +77,10 @@ def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Wor
     errors = [one for one in found if isinstance(one, EpiTransferError)]
     if 2 * len(errors) > len(found):
         raise errors[0]
-    site = replace(site, views=tuple(v for v, one in zip(site.views, found, strict=True) if isinstance(one, _Sample)))
-    samples = [one for one in found if isinstance(one, _Sample)]
+    site = replace(
+        site, views=tuple(v for v, one in zip(site.views, found, strict=True) if isinstance(one, _TemperatureSample))
+    )
+    samples = [one for one in found if isinstance(one, _TemperatureSample)]
     if np.median([one.correlation for one in samples]) < _LEAST_CORRELATION:
         raise InputError(
             "E-THERMAL-07", "the temperatures would lie in the wrong places", where=site.views[0].photo.image.location,
@@ -115,7 +117,9 @@ def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Wor
     return ThermalSurvey(site, values, spread_colours(known[np.isfinite(known)]), tuple(warnings), sigma_k)
 
 
-def _sample_photo(settings: TemperatureConfig, relief: Relief, view: GroundView) -> _Sample | EpiTransferError:
+def _sample_photo(
+    settings: TemperatureConfig, relief: Relief, view: GroundView
+) -> _TemperatureSample | EpiTransferError:
     try:
         image, found = find_measurement(settings, view.photo.image)
     except (InputError, MissingInformationError) as error:
@@ -138,7 +142,7 @@ def _sample_photo(settings: TemperatureConfig, relief: Relief, view: GroundView)
     elif len(used) > 2:
         edges = _find_edges(read_reduced(image, _EDGE_SIZE[0])), _find_edges(found.values)
         correlation = float(cv2.matchTemplate(*edges, cv2.TM_CCOEFF_NORMED)[0, 0])
-    return _Sample(halve_values(celsius, SAMPLE_PX), found.source, used, correlation, lens)
+    return _TemperatureSample(halve_values(celsius, SAMPLE_PX), found.source, used, correlation, lens)
 
 
 def _match_lens(view: GroundView, relief: Relief, image: ImageFile, celsius: Singles) -> _Lens:
@@ -149,7 +153,7 @@ def _match_lens(view: GroundView, relief: Relief, image: ImageFile, celsius: Sin
     return view.photo, image, camera, match_lenses(view, relief, main, [(camera, celsius)])[0]
 
 
-def _add_lenses(site: CoarseSite, samples: Sequence[_Sample]) -> CoarseSite:
+def _add_lenses(site: CoarseSite, samples: Sequence[_TemperatureSample]) -> CoarseSite:
     """The site whose views have their thermal photos, where other lenses gave the geometry."""
     if not (others := [one.lens for one in samples if one.lens]):
         return site
@@ -203,7 +207,7 @@ def _describe_drift(drift: Drift, *, is_corrected: bool) -> tuple[str, list[str]
     return remark, [f"the same ground differs by up to {largest:.1f} K between photos. {effect}"]
 
 
-def _describe(samples: Sequence[_Sample]) -> str:
+def _describe(samples: Sequence[_TemperatureSample]) -> str:
     sources = " and ".join(sorted({one.source for one in samples}))
     conditions = _state_conditions([one.conditions for one in samples])
     return f"degrees Celsius from {sources}" + (f", with {conditions}" if conditions else "")

@@ -11,7 +11,6 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -19,30 +18,7 @@ from typing import Any
 from benchmarks.support.measured import measured
 from epitransfer.pipeline.products.exports.records import ExportRecords
 
-# What each file of `benchmarks.speed.chain` waits for; the products and the report wait for the surface.
-_NEEDS = {
-    ".tif": ("orthophoto", "terrain"), ".gpkg": ("terrain",), ".laz": ("terrain", "classes"), ".glb": ("mesh",),
-    "": ("orthophoto", "terrain", "mesh"),
-}  # fmt: skip
 _SIDE_BY_SIDE = ("terrain", "classes", "orthophoto", "mesh", "report")
-
-
-def predict_products(stages: Mapping[str, Any], exports: Mapping[str, Any], cores: str) -> float:
-    """The seconds of all that follows the surface.
-
-    They are those of the longest chain, which shares the workers with all other tasks. The main process must also do
-    the serial parts of all tasks, one after the other.
-    """
-    tasks = {name: stages[name] for name in _SIDE_BY_SIDE if name in stages} | exports
-    chains = [[name] for name in tasks]
-    chains += [["orthophoto", "report"]] if tasks.keys() >= {"orthophoto", "report"} else []
-    chains += [[need, name] for name in exports for need in _NEEDS.get(Path(name).suffix, ()) if need in tasks]
-
-    def predict(chain: Sequence[str]) -> float:
-        others_s = sum(one["seconds"] - one["serial_seconds"] for name, one in tasks.items() if name not in chain)
-        return float(sum(tasks[name]["seconds_by_cores"][cores] for name in chain) + others_s / int(cores))
-
-    return max([sum(one["serial_seconds"] for one in tasks.values()), *map(predict, chains)])
 
 
 def read_timings(run: Path) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -53,17 +29,6 @@ def read_timings(run: Path) -> tuple[dict[str, Any], dict[str, Any]]:
     return stages, {os.path.relpath(path, run / "exports"): one.timing for path, one in exports if one.timing}
 
 
-def print_prediction(run: Path, wall_s: float) -> None:
-    """For a run that took so long in one process."""
-    stages, exports = read_timings(run)
-    outside_s = wall_s - sum(one["seconds"] for one in (stages | exports).values())
-    for cores in ("2", "16"):
-        stages_s = sum(one["seconds_by_cores"][cores] for name, one in stages.items() if name not in _SIDE_BY_SIDE)
-        predicted_s = outside_s + stages_s + predict_products(stages, exports, cores)
-        print(f"its records predict {wall_s / predicted_s:.2f} times as fast on {cores} cores")
-    print("serial s:", *(f"{name} {one['serial_seconds']:.1f}" for name, one in (stages | exports).items()))
-
-
 def seconds(arguments: list[str], jobs: int) -> dict[str, float]:
     """Wall times of a new run."""
     with TemporaryDirectory() as folder:
@@ -71,8 +36,6 @@ def seconds(arguments: list[str], jobs: int) -> dict[str, float]:
         command = [sys.executable, "-m", "epitransfer", "run", *arguments, "--out", run, "--jobs", str(jobs)]
         cost = measured(command, run.with_suffix(".log"))
         print(f"--jobs {jobs}: {cost.cpu_s:.0f} s of CPU time, {cost.cpu_s / cost.wall_s:.2f} cores in use")
-        if jobs == 1:
-            print_prediction(run, cost.wall_s)
         stages = {name: one["seconds"] for name, one in read_timings(run)[0].items() if name not in _SIDE_BY_SIDE}
     return {**stages, "start, products, exports": cost.wall_s - sum(stages.values()), "whole command": cost.wall_s}
 

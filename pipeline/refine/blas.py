@@ -9,10 +9,10 @@ from collections.abc import Callable
 from ctypes import CFUNCTYPE, byref, c_double, c_int, c_void_p
 from functools import cache
 
+import numpy as np
 from numba.extending import get_cython_function_address
 
 from epitransfer.pipeline.core.geometry.arrays import Floats
-from epitransfer.pipeline.core.workers.threads import call_unlocked
 
 
 def factorize_upper(matrix: Floats) -> bool:
@@ -69,11 +69,15 @@ def _factor(value: float) -> object:
 
 def _block(matrix: Floats) -> tuple[int, object]:
     """The address, and the distance between rows. That of a single row may be anything."""
-    return matrix.ctypes.data, _count(max(matrix.strides[0] // matrix.itemsize, matrix.shape[1]))
+    row_bytes, column_bytes = matrix.strides
+    has_contiguous_rows = matrix.shape[1] == 1 or column_bytes == matrix.itemsize
+    if matrix.dtype != np.float64 or not has_contiguous_rows or (len(matrix) > 1 and row_bytes <= 0):
+        raise ValueError(f"BLAS needs contiguous rows of float64, not {matrix.dtype} with strides {matrix.strides}")
+    return matrix.ctypes.data, _count(max(row_bytes // matrix.itemsize, matrix.shape[1]))
 
 
 def _call(library: str, name: str, *arguments: object) -> None:
-    call_unlocked(_find_routine(library, name, len(arguments)), *arguments)
+    _find_routine(library, name, len(arguments))(*arguments)
 
 
 @cache

@@ -10,7 +10,7 @@ from scipy.sparse import csr_array
 
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats, Ints
 from epitransfer.pipeline.core.geometry.compiled import unlocked
-from epitransfer.pipeline.core.workers.threads import ONE_THREAD, Step, Threads, call_unlocked
+from epitransfer.pipeline.core.workers.threads import ONE_THREAD, Step, Threads
 from epitransfer.pipeline.refine.blas import add_product, factorize_upper, solve_upper, subtract_square
 from epitransfer.pipeline.refine.fronts import LEAST_SHARED_WORK, FactorFile, Front, Phase, append_steps, find_fronts
 from epitransfer.pipeline.refine.selected_inverse import SelectedInverse
@@ -107,13 +107,13 @@ class Factors:
 
 def _substitute_forward(factors: Floats, values: Floats, own: slice, later: Ints) -> None:
     solve_upper(factors[:, : len(factors)], values[own], is_transposed=True)
-    passed_on = call_unlocked(np.matmul, factors[:, len(factors) :].T, values[own])
-    call_unlocked(_subtract_rows, values, later, passed_on)
+    passed_on = np.matmul(factors[:, len(factors) :].T, values[own])
+    _subtract_rows(values, later, passed_on)
 
 
 def _substitute_back(factors: Floats, values: Floats, own: slice, later: Ints) -> None:
-    known = call_unlocked(np.take, values, later, axis=0)
-    values[own] -= call_unlocked(np.matmul, factors[:, len(factors) :], known)
+    known = np.take(values, later, axis=0)
+    values[own] -= np.matmul(factors[:, len(factors) :], known)
     solve_upper(factors[:, : len(factors)], values[own])
 
 
@@ -146,7 +146,7 @@ class _Elimination:
         self._updates[number] = np.empty((len(front.later),) * 2)
         places = np.empty(len(self._diagonal), np.int32)
         places[front.list_unknowns()] = np.arange(front.width)
-        call_unlocked(_fill_rows, rows, self._row_ends[front.own.start :], self._columns, self._values, places)
+        _fill_rows(rows, self._row_ends[front.own.start :], self._columns, self._values, places)
         self._add_children(front, rows, 0, slice(0, front.size))
         upper = rows[:, : front.size]
         if not factorize_upper(upper) or not np.all(upper.diagonal() ** 2 > _LEAST_PIVOT * self._diagonal[front.own]):
@@ -160,7 +160,7 @@ class _Elimination:
         front = self._fronts[number]
         update = self._updates[number]
         ahead = self._rows[number][:, front.size :]
-        call_unlocked(_clear_upper_half, update, tile.start, tile.stop)
+        _clear_upper_half(update, tile.start, tile.stop)
         self._add_children(front, update, front.size, tile)
         subtract_square(update[tile, tile], ahead[:, tile])
         add_product(update[tile, tile.stop :], ahead[:, tile].T, ahead[:, tile.stop :], -1.0)
@@ -168,7 +168,7 @@ class _Elimination:
     def _add_children(self, front: Front, matrix: Floats, first_place: int, tile: slice) -> None:
         for child in front.children:
             places = self._fronts[child].places
-            call_unlocked(_add_upper_half, matrix, first_place, tile.start, tile.stop, places, self._updates[child])
+            _add_upper_half(matrix, first_place, tile.start, tile.stop, places, self._updates[child])
 
     def _store(self, number: int) -> None:
         self._file.write(self._fronts[number], self._rows[number])

@@ -14,7 +14,7 @@ import numpy as np
 from scipy.sparse import csr_array
 
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
-from epitransfer.pipeline.core.workers.threads import Step, call_unlocked
+from epitransfer.pipeline.core.workers.threads import Step
 
 # So many multiplications take a few milliseconds, and so repay a step in another thread.
 LEAST_SHARED_WORK = 10**8
@@ -109,7 +109,7 @@ class FactorFile:
         """`rows` (s, s + b) has the upper Cholesky factor U, then U^-T times the information to the later unknowns."""
         with self._seeking:
             self._file.seek(front.first_byte)
-            call_unlocked(self._file.write, rows.data)
+            self._file.write(rows.data)
             self._file.flush()
 
     def read(self, front: Front) -> Floats:
@@ -118,7 +118,7 @@ class FactorFile:
         if not rows.size:
             return rows
         if hasattr(os, "preadv"):
-            call_unlocked(os.preadv, self._file.fileno(), [rows.data], front.first_byte)
+            os.preadv(self._file.fileno(), [rows.data], front.first_byte)
             return rows
         with self._seeking:
             self._file.seek(front.first_byte)

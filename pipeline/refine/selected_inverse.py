@@ -14,7 +14,7 @@ from scipy.sparse import csr_array
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats, Ints
 from epitransfer.pipeline.core.geometry.compiled import unlocked
 from epitransfer.pipeline.core.geometry.groups import rows_by_group
-from epitransfer.pipeline.core.workers.threads import Step, call_unlocked
+from epitransfer.pipeline.core.workers.threads import Step
 from epitransfer.pipeline.refine.blas import add_product, solve_upper
 from epitransfer.pipeline.refine.fronts import FactorFile, Front, Phase, append_steps
 
@@ -87,7 +87,7 @@ class SelectedInverse:
         inverse = self._inverses[number]
         across = inverse[:size, size:][:, tile]
         add_product(across, self._factors[number][:, size:], inverse[size:, size:][:, tile], -1.0, is_first=True)
-        call_unlocked(np.copyto, inverse[size:, :size][tile], across.T)
+        np.copyto(inverse[size:, :size][tile], across.T)
 
     def _fill_own(self, number: int, tile: slice) -> None:
         size = self._fronts[number].size
@@ -98,7 +98,7 @@ class SelectedInverse:
 
     def _pass_on(self, number: int, child: int, tile: slice) -> None:
         places = self._fronts[child].places
-        call_unlocked(_copy_last_rows, self._inverses[child], tile.start, tile.stop, places, self._inverses[number])
+        _copy_last_rows(self._inverses[child], tile.start, tile.stop, places, self._inverses[number])
 
     def _measure_rows(self, number: int) -> None:
         if number in self._rows_of:
@@ -106,7 +106,7 @@ class SelectedInverse:
             places = np.full(self._n_unknowns, -1, np.int32)
             places[front.list_unknowns()] = np.arange(front.width)
             rows = self._rows_of[number]
-            call_unlocked(_add_variances, self.variances, rows, *self._sparse, places, self._inverses[number])
+            _add_variances(self.variances, rows, *self._sparse, places, self._inverses[number])
 
     def _release(self, number: int) -> None:
         del self._factors[number], self._own_inverses[number], self._inverses[number]

@@ -318,7 +318,7 @@ class RunPlan:
         name = stage.name
         with reporter.follow(name, partial(self.forecast.remaining_s, name, self._list_later_steps(name))):
             shared = self.configuration, self.executor, reporter, self.check_later_stages
-            record = run_stage(stage, folder, *shared, starts_workers=not self.records)
+            record = run_stage(stage, folder, *shared)
         self.forecast.finish(name, record["seconds"])
         summary = _summarize_stage(name, record, is_brief=reporter.is_brief)
         reporter.print_message(f"{name:<12}{summary} ({record['seconds']:.1f} s)")

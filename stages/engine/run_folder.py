@@ -340,7 +340,7 @@ class RunFolder:
             **changes,
         }
         if manifest != self._stored:
-            write_json(self.root / MANIFEST, manifest, self.root / STATE_FOLDER / MANIFEST)
+            write_json(self.root / MANIFEST, manifest, self.root / STATE_FOLDER)
             # As it would be read again. Without an indent, the encoder is several times faster.
             self._stored = json.loads(json.dumps(manifest, default=str))
             self.manifest = self._hide_unused()

@@ -24,7 +24,7 @@ from epitransfer.pipeline.core.errors import (
 )
 from epitransfer.pipeline.core.files.digests import FileDigests, digest_json
 from epitransfer.pipeline.core.files.tables import check_table_files, parquet_files
-from epitransfer.pipeline.core.files.writing import write_text
+from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.core.flight_label import MAP_STAGES, list_inputs, list_origins
 from epitransfer.pipeline.core.progress import ProgressReporter
 from epitransfer.pipeline.core.settings import StageConfig, is_path_field
@@ -274,8 +274,6 @@ def run_stage(
     executor: Executor,
     reporter: ProgressReporter,
     later_checks: Callable[[Mapping[str, Any]], None] | None = None,
-    *,
-    starts_workers: bool = False,
 ) -> dict[str, Any]:
     """Runs one stage, commits its outputs and returns its record. After an error the previous outputs stay."""
     state = stage_state(stage, folder, configuration)
@@ -294,7 +292,6 @@ def run_stage(
         left_out=frozenset(outdated),
         key_parts=state.key_parts,
     )
-    context.clock.starts_workers = starts_workers
     for name in outdated:
         context.warn(f"the results of {name} are out of date and not used; update them: {update_command(folder, name)}")
     for name in dict.fromkeys(find_deleted(stage, folder).values()):
@@ -312,7 +309,7 @@ def run_stage(
             summary = context.label(stage.run(configuration.sections[stage.name], context))
     except EpiTransferError as error:
         with suppress(OSError):
-            write_text(failure, f"{error}\n")
+            write_whole(failure, f"{error}\n".encode(errors="backslashreplace"))
         raise
     # The next stage needs other sizes.
     release_freed_memory()

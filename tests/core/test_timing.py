@@ -3,16 +3,14 @@
 import io
 import json
 from contextvars import copy_context
-from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 from epitransfer.pipeline.core import progress
 from epitransfer.pipeline.core.terminal import BRIEF_PIPES
-from epitransfer.pipeline.core.workers import threads, timing
+from epitransfer.pipeline.core.workers import timing
 from epitransfer.pipeline.core.workers.work import Work
-from epitransfer.pipeline.inputs.images import recent_photos
 from epitransfer.stages.engine.estimates import RunForecast, Workload, list_export_steps
 from epitransfer.stages.engine.registry import STAGES
 
@@ -23,45 +21,10 @@ def test_every_stage_has_an_estimate() -> None:
 
 @pytest.fixture
 def passed(monkeypatch):
-    """The seconds so far. To hand work over costs nothing, unless a test says so."""
+    """The seconds so far."""
     seconds = []
-    clock = SimpleNamespace(**dict.fromkeys(("perf_counter", "process_time", "thread_time"), lambda: sum(seconds)))
-    for module in (timing, threads, recent_photos):
-        monkeypatch.setattr(module, "time", clock)
-    for name in ("_SHARD_S", "_BYTE_S", "_STEP_S", "_IMPORT_S"):
-        monkeypatch.setattr(timing, name, 0.0)
+    monkeypatch.setattr(timing, "time", SimpleNamespace(perf_counter=lambda: sum(seconds)))
     return seconds
-
-
-def predict(work, passed, *cores):
-    return [work.clock.to_json(sum(passed))["seconds_by_cores"][str(count)] for count in cores]
-
-
-def test_many_workers_wait_for_their_start_and_for_what_is_sent(passed, monkeypatch):
-    monkeypatch.setattr(timing, "_SHARD_S", 0.5)
-    monkeypatch.setattr(timing, "_WORKER_S", 0.25)
-    work = Work()
-    work.clock.starts_workers = True
-    list(work.map_each(passed.append, [1.0] * 64))
-    # Two cores share the shards and their sending. With 64, the last shard leaves after 32 s.
-    assert predict(work, passed, 1, 2, 64) == [64.0, 0.5 + 48.0, 16.0 + 32.0 + 1.5]
-    assert work.clock.to_json(sum(passed))["serial_seconds"] == 32.0
-
-
-def test_a_photo_that_one_process_keeps_is_prepared_again_by_others(passed):
-    recent = recent_photos.RecentPhotos(2)
-    work = Work()
-    list(work.map_each(lambda _: recent.get("photo", lambda: passed.append(8.0) or 1), range(4)))
-    assert predict(work, passed, 1, 2) == [8.0, 8.0 + 4.0]
-
-
-def test_threads_share_only_the_time_without_the_lock(passed):
-    unlocked = partial(threads.call_unlocked, passed.append, 4.0)
-    steps = [threads.Step([unlocked, partial(passed.append, 1.0)]) for _ in range(4)]
-    work = Work()
-    work.threads.run([*steps, threads.Step([unlocked], range(4))])
-    # The longest chain has 8 s without the lock, and the other steps have 12 s.
-    assert predict(work, passed, 1, 4) == [24.0, 4.0 + 8.0 + 12.0 / 4]
 
 
 def test_only_shards_are_shared_among_cores(passed):
@@ -77,8 +40,6 @@ def test_only_shards_are_shared_among_cores(passed):
     list(work.map_each(passed.append, [1.0, 1.0]))
     found = work.clock.to_json(sum(passed))
     assert (found["serial_seconds"], found["longest_shard_seconds"]) == (1.0 + 2.0 + 4.0, 5.0)
-    # The second core starts the longest shard after 2 s.
-    assert [found["seconds_by_cores"][cores] for cores in ("1", "2", "16")] == [19.0, 7.0 + 7.0 + 1.0, 7.0 + 5.0 + 1.0]
 
 
 def test_the_forecast_counts_each_slow_export_once():

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from epitransfer.pipeline.core.files.storage import call_storage, find_filesystem, open_file
+from epitransfer.pipeline.core.files.writing import finished_file
 
 _READERS = 4
 _CLOCK_TICK_NS = 20_000_000
@@ -143,16 +144,10 @@ class FileDigests:
         """Writes new digests to the cache; errors are ignored, because the cache is optional."""
         if not self._changed:
             return
-        # A unique name, because `status` may run at the same time as a stage.
-        temporary = self._store.with_name(f".{self._store.name}.{os.getpid()}.tmp")
-        try:
-            self._store.parent.mkdir(parents=True, exist_ok=True)
-            temporary.write_text(json.dumps(self._entries.copy(), sort_keys=True), encoding="utf-8")
-            temporary.replace(self._store)
+        with suppress(OSError):
+            with finished_file(self._store, is_durable=False) as temporary:
+                temporary.write_text(json.dumps(self._entries.copy(), sort_keys=True), encoding="utf-8")
             self._changed = False
-        except OSError:
-            with suppress(OSError):
-                temporary.unlink(missing_ok=True)
 
 
 def common_folder(folders: Iterable[str]) -> str:

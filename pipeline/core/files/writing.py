@@ -28,37 +28,38 @@ def sync(path: Path) -> None:
 
 
 @contextmanager
-def finished_file(path: Path, unfinished: Path) -> Iterator[Path]:
-    """A temporary name in the folder `unfinished`; the file becomes `path` only when it is complete."""
-    for folder in (unfinished, path.parent):
+def finished_file(path: Path, unfinished: Path | None = None, *, is_durable: bool = True) -> Iterator[Path]:
+    """A temporary name, beside `path` or in the folder `unfinished`. The file becomes `path` only when it is complete.
+
+    A file that `is_durable` is also whole after a power cut. That takes time, which a cache can save.
+    """
+    for folder in {unfinished or path.parent, path.parent}:
         folder.mkdir(parents=True, exist_ok=True)
-    # A cluster may run a shard twice at once, so each run writes its own file; both have the same bytes.
-    temporary = unfinished / f"{uuid.uuid4().hex}{path.suffix}"
-    yield temporary
-    # Sync before the rename: after a power cut, an existing file counts as complete.
-    sync(temporary)
-    move(temporary, path)
+    # Two processes may write the same file at once, so each has its own name.
+    name = uuid.uuid4().hex
+    temporary = unfinished / f"{name}{path.suffix}" if unfinished else path.with_name(f".{name}.tmp")
+    try:
+        yield temporary
+        if is_durable:
+            sync(temporary)
+        move(temporary, path)
+    finally:
+        with suppress(OSError):
+            temporary.unlink()
 
 
-def write_json(path: Path, value: Any, temporary: Path | None = None) -> None:
-    """Writes JSON atomically; see `write_text`."""
-    write_text(path, json_text(value), temporary)
+def write_whole(path: Path, content: bytes, unfinished: Path | None = None) -> None:
+    """If writing fails, the old file stays."""
+    with finished_file(path, unfinished) as temporary:
+        temporary.write_bytes(content)
+    sync(path.parent)
+
+
+def write_json(path: Path, value: Any, unfinished: Path | None = None) -> None:
+    """As `write_whole`."""
+    write_whole(path, json_text(value).encode(), unfinished)
 
 
 def json_text(value: Any) -> str:
     """JSON text in the format of the run folder."""
     return json.dumps(value, indent=1, sort_keys=False, default=str) + "\n"
-
-
-def write_text(path: Path, text: str, temporary: Path | None = None) -> None:
-    """Writes a text file atomically: if writing fails, the old file stays."""
-    temporary = temporary or path.with_name(f".{path.name}.tmp")
-    try:
-        temporary.write_text(text, encoding="utf-8")
-        sync(temporary)
-        move(temporary, path)
-    except BaseException:
-        with suppress(OSError):
-            temporary.unlink(missing_ok=True)
-        raise
-    sync(path.parent)

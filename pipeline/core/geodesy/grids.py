@@ -7,7 +7,6 @@ import shutil
 from http import HTTPStatus
 from http.client import HTTPException
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -16,6 +15,7 @@ from pyproj.sync import get_proj_endpoint  # type: ignore[attr-defined]
 
 from epitransfer.pipeline.core.errors import ResourceError, UsageError
 from epitransfer.pipeline.core.files.storage import SILENCE_S
+from epitransfer.pipeline.core.files.writing import finished_file
 
 _NAME = re.compile(r"\w[\w.+-]*\.(tif|json)")
 # TIFF in both byte orders, and JSON for triangulations.
@@ -44,10 +44,8 @@ def fetch_grid(name: str) -> Path:
     if target.exists():
         return target
     try:
-        target.parent.mkdir(parents=True, exist_ok=True)
-        with TemporaryDirectory(prefix=".epitransfer-", dir=target.parent) as folder:
-            _download(url, Path(folder) / name)
-            (Path(folder) / name).replace(target)
+        with finished_file(target) as temporary:
+            _download(url, temporary)
     except (OSError, HTTPException, ValueError) as error:
         if isinstance(error, HTTPError) and error.code == HTTPStatus.NOT_FOUND:
             raise unknown from error

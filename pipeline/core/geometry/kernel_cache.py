@@ -10,7 +10,6 @@ import hashlib
 import inspect
 import os
 import sys
-import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
@@ -23,6 +22,8 @@ import numba
 import numpy as np
 import platformdirs
 from filelock import FileLock
+
+from epitransfer.pipeline.core.files.writing import finished_file
 
 # Their versions stand for their code.
 _LIBRARIES = {"numba", "numpy", "llvmlite", *sys.stdlib_module_names}
@@ -66,15 +67,9 @@ class CacheEntry:
     def write(self, code: bytes) -> None:
         """Puts the whole file in place at once. If no folder takes it, the next process compiles again."""
         for path in self.paths:
-            beside = path.with_name(f"{uuid.uuid4().hex}.tmp")
-            try:
-                path.parent.mkdir(parents=True, exist_ok=True)
-                beside.write_bytes(self._seal(code) + code)
-                beside.replace(path)
-            except OSError:
-                with suppress(OSError):
-                    beside.unlink()
-            else:
+            with suppress(OSError):
+                with finished_file(path, is_durable=False) as temporary:
+                    temporary.write_bytes(self._seal(code) + code)
                 return
 
     @contextmanager

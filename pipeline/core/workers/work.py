@@ -59,7 +59,7 @@ class Work:
     @property
     def threads(self) -> Threads:
         """For steps that share large arrays. They run while the workers rest."""
-        return Threads(count_local_cores(self.executor), self.clock)
+        return Threads(count_local_cores(self.executor))
 
     @cached_property
     def _own_folder(self) -> TemporaryDirectory[str]:
@@ -99,7 +99,7 @@ class Work:
             if not isinstance(self.executor, SerialExecutor):
                 # The function often holds the whole flight. Workers read it once, and not with every shard.
                 work = partial(_run_job, save_part(job, function), finished)
-            yield from self.clock.map(partial(self.executor.map, partial(run_timed, work)), shards, function)
+            yield from self.clock.map(partial(self.executor.map, partial(run_timed, work)), shards)
             job.unlink(missing_ok=True)
 
     def map_each(

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import io
 import shutil
-import uuid
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,6 +16,7 @@ import cv2
 import numpy as np
 
 from epitransfer.pipeline.core.errors import InputError
+from epitransfer.pipeline.core.files.writing import finished_file
 from epitransfer.pipeline.core.flight import ImageFile
 from epitransfer.pipeline.core.geometry.arrays import Bytes
 from epitransfer.pipeline.inputs.images.false_colours import convert_to_grey
@@ -81,15 +81,9 @@ def remove_working_copies(cache: Path) -> None:
 
 def write_cache_file(file: Path, data: bytes) -> None:
     """Writes a file whole or not at all, also if another process writes the same one."""
-    file.parent.mkdir(parents=True, exist_ok=True)
-    temporary = file.with_name(f".{uuid.uuid4().hex}.tmp")
-    try:
+    # Windows refuses while the other process reads its result.
+    with suppress(PermissionError), finished_file(file, is_durable=False) as temporary:
         temporary.write_bytes(data)
-        # Windows refuses while the other process reads its result.
-        with suppress(PermissionError):
-            temporary.replace(file)
-    finally:
-        temporary.unlink(missing_ok=True)
 
 
 def _working_file(cache: Path, sha256: str) -> Path:

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Any, Generic, TypeVar
-
-from epitransfer.pipeline.core.workers.timing import REUSED
 
 _Photo = TypeVar("_Photo")
 
@@ -18,7 +15,6 @@ class RecentPhotos(Generic[_Photo]):
 
     def __init__(self, most: int) -> None:
         self._most = most
-        self._preparing_s = 0.0  # Of the latest new photo
         self._photos: OrderedDict[Hashable, _Photo] = OrderedDict()
         # The threads of a cluster's worker share their job.
         self._lock = threading.Lock()
@@ -33,12 +29,7 @@ class RecentPhotos(Generic[_Photo]):
             if self._most == 1:
                 # It is too large to have two at once.
                 self._photos.clear()
-            began = time.thread_time()
             photo = prepare()
-            self._preparing_s = time.thread_time() - began
-            REUSED.note(key, 0.0)
-        else:
-            REUSED.note(key, self._preparing_s)
         return self.put(key, photo)
 
     def put(self, key: Hashable, photo: _Photo) -> _Photo:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import uuid
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from epitransfer.pipeline.core.files.digests import digest_remote
 from epitransfer.pipeline.core.files.storage import call_storage, find_filesystem
+from epitransfer.pipeline.core.files.writing import finished_file
 from epitransfer.pipeline.core.progress import count_item
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.inputs.readers.files import is_url, source_error
@@ -69,14 +69,10 @@ def _copy_files(files: Sequence[tuple[str, str, int]]) -> None:
 def _copy_file(file: tuple[str, str, int]) -> None:
     """Copies one file; tries again if the connection or the storage fails."""
     path, location, modified_s = Path(file[0]), file[1], file[2]
-    path.parent.mkdir(parents=True, exist_ok=True)
-    temporary = path.with_name(f".{uuid.uuid4().hex}.tmp")
     system, source = find_filesystem(location)
     try:
-        call_storage(location, lambda: system.get_file(source, str(temporary)))
-        os.utime(temporary, (modified_s, modified_s))
-        temporary.replace(path)
+        with finished_file(path, is_durable=False) as temporary:
+            call_storage(location, lambda: system.get_file(source, str(temporary)))
+            os.utime(temporary, (modified_s, modified_s))
     except FileNotFoundError as error:
         raise source_error(location, error) from error
-    finally:
-        temporary.unlink(missing_ok=True)

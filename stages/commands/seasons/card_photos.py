@@ -9,9 +9,10 @@ from dataclasses import astuple, dataclass
 from pathlib import Path
 
 from epitransfer.pipeline.core.errors import EpiTransferError
+from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.inputs.readers.photos.photo_records import read_photo
 from epitransfer.pipeline.products.exports.flight_dataset import shorten_digests
-from epitransfer.stages.commands.seasons.layout import Season, write_whole
+from epitransfer.stages.commands.seasons.layout import Season
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,12 +10,13 @@ from pathlib import Path
 
 from epitransfer.pipeline.core.errors import EpiTransferError, UsageError
 from epitransfer.pipeline.core.files.digests import digest_json
+from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.core.progress import list_first, say
 from epitransfer.pipeline.core.versions import source_digest
 from epitransfer.pipeline.inputs.readers.files import IMAGE_SUFFIXES, as_list, find_files, is_url
 from epitransfer.pipeline.inputs.readers.folder_walk import EntryKind, is_hidden, walk_folder
 from epitransfer.stages.commands.folder_inputs import SOURCE_KEYS
-from epitransfer.stages.commands.seasons.layout import Season, write_whole
+from epitransfer.stages.commands.seasons.layout import Season
 from epitransfer.stages.engine.config import load_workflow
 from epitransfer.stages.engine.registry import CONFIG_MODELS
 

@@ -9,12 +9,13 @@ from pathlib import Path
 
 from epitransfer.pipeline.core.errors import EpiTransferError
 from epitransfer.pipeline.core.files.layout import STATE_FOLDER
+from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.inputs.readers.files import IMAGE_SUFFIXES, ImageNames, find_files
 from epitransfer.pipeline.inputs.readers.text.control_points import GcpImagePoint
 from epitransfer.stages.commands.seasons.card_photos import CardPhoto, read_card_photos
 from epitransfer.stages.commands.seasons.cards import list_card_folders
-from epitransfer.stages.commands.seasons.layout import Season, write_whole
+from epitransfer.stages.commands.seasons.layout import Season
 
 
 class RowContest:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import os
-import uuid
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from importlib import resources
 from pathlib import Path
 
-from epitransfer.pipeline.core.files.storage import move
+from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.core.progress import say
 from epitransfer.stages.engine.config import Sections
 
@@ -88,14 +86,3 @@ class Season:
         if not os.path.lexists(self.workflow):
             write_whole(self.workflow, (resources.files(__package__) / self.workflow.name).read_bytes())
             say(f"wrote {self.workflow}; change it to choose the deliverables")
-
-
-def write_whole(path: Path, content: bytes) -> None:
-    """Nobody sees a part of the file, even after a kill."""
-    draft = path.with_name(f".{uuid.uuid4().hex}.tmp")
-    try:
-        draft.write_bytes(content)
-        move(draft, path)
-    finally:
-        with suppress(OSError):
-            draft.unlink()

@@ -13,6 +13,7 @@ from pyproj import CRS, Geod
 from epitransfer.pipeline.core.errors import EpiTransferError
 from epitransfer.pipeline.core.files.tables import read_table
 from epitransfer.pipeline.core.files.text_encodings import decode_text
+from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.core.flight import numpy_columns
 from epitransfer.pipeline.core.geodesy.enu import is_engineering
 from epitransfer.pipeline.core.geodesy.local_grids import make_transformer
@@ -34,7 +35,6 @@ from epitransfer.pipeline.inputs.readers.text.control_points import GcpImagePoin
 from epitransfer.pipeline.inputs.readers.text.known_lengths import surveyed_list
 from epitransfer.stages.commands.seasons.card_photos import CardPhoto
 from epitransfer.stages.commands.seasons.contested_rows import list_folders
-from epitransfer.stages.commands.seasons.layout import write_whole
 from epitransfer.stages.engine.run_folder import RunFolder
 
 # What lies farther from all cameras is of another site. The stages choose among the rest.

@@ -14,6 +14,7 @@ from typing import Any
 
 from epitransfer.pipeline.core.errors import EpiTransferError
 from epitransfer.pipeline.core.files.storage import move
+from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.terminal import align_columns
@@ -23,7 +24,7 @@ from epitransfer.pipeline.quality.assessment import assess
 from epitransfer.pipeline.quality.verdict import Verdict
 from epitransfer.stages.commands.seasons.cards import Outcome
 from epitransfer.stages.commands.seasons.collection import Collection, list_set_aside
-from epitransfer.stages.commands.seasons.layout import Season, write_whole
+from epitransfer.stages.commands.seasons.layout import Season
 from epitransfer.stages.commands.seasons.schedule import describe_problem
 from epitransfer.stages.engine.delivery import judge_map
 from epitransfer.stages.engine.results import add_origin

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import struct
-import tempfile
 from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import asdict
 from pathlib import Path
@@ -18,7 +17,7 @@ from pydjirecord.keychain import Keychain, KeychainFeaturePoint
 
 from epitransfer.pipeline.core.errors import InputError, MissingInformationError, ResourceError, quote
 from epitransfer.pipeline.core.files.digests import digest_json
-from epitransfer.pipeline.core.files.storage import move
+from epitransfer.pipeline.core.files.writing import finished_file
 
 DEVELOPER_KEY = "DJI_API_KEY"  # The variable of the environment
 _KEY_HINT = (
@@ -53,12 +52,9 @@ def fetch_keys(data: bytes, location: str, split: _Split | None = None) -> Path:
         raise _server_error(location, str(error).replace(secret, "***")[:200]) from None
     if not _keychains(groups):
         raise _server_error(location, "an answer without keys")
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=path.parent) as folder:
-        new = Path(folder, path.name)
+    with finished_file(path) as new:
         new.touch(0o600)
         new.write_text(json.dumps([list(map(asdict, group)) for group in groups]), encoding="utf-8")
-        move(new, path)
     return path
 
 

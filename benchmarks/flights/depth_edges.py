@@ -17,8 +17,8 @@ import cv2
 import numpy as np
 from scipy import ndimage
 
-from epitransfer.pipeline.core.files.depth_files import depth_map_path, read_depth_map
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats
+from epitransfer.pipeline.depth.depth_files import depth_map_path, read_depth_map
 from tests.support.flights import epitransfer
 
 _FOCAL_PX, _STEP_M, _VIEWS = 3740.0, 0.04, 7

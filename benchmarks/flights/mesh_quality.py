@@ -23,13 +23,13 @@ import numpy as np
 from PIL import Image
 
 from benchmarks.flights import euroc_scan
-from epitransfer.pipeline.core.files.depth_files import read_depth_map
 from epitransfer.pipeline.core.geometry.arrays import Bytes, Floats, Singles
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.points.reprojection import points_transform
 from epitransfer.pipeline.core.workers.executors import limit_threads
 from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.depth.depth_files import read_depth_map
 from epitransfer.pipeline.inputs.images.reading import read_reduced, resize_image
 from epitransfer.pipeline.products.meshes.model import MeshInputs, MeshModel, build_mesh
 from epitransfer.pipeline.products.meshes.tiles import look_at

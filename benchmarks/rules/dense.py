@@ -24,10 +24,10 @@ from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from benchmarks.simulated import dense_town
 from benchmarks.simulated.dense_truth import measured_rows
 from benchmarks.speed import dense_overlap
-from epitransfer.pipeline.core.files.depth_files import read_depth_map, read_sky
 from epitransfer.pipeline.core.flight import numpy_columns
 from epitransfer.pipeline.core.geometry.arrays import Bytes
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.depth.depth_files import read_depth_map, read_sky
 from epitransfer.pipeline.depth.pair_depth import orient_pair
 from epitransfer.pipeline.products.stereo.options import DenseOptions
 from epitransfer.pipeline.products.stereo.pair_map import PairDepthMap, compute_pair_map

@@ -23,11 +23,11 @@ from scipy.spatial import cKDTree
 from scipy.spatial.transform import Rotation
 
 from benchmarks.support.measured import measured
-from epitransfer.pipeline.core.files.depth_files import depth_map_path, read_depth_map
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinates
+from epitransfer.pipeline.depth.depth_files import depth_map_path, read_depth_map
 from epitransfer.pipeline.example.renderer import Renderer, Shader, add_sensor_noise, camera_rays
 from epitransfer.pipeline.example.site import Site, enu_from_flight_axes
 from epitransfer.pipeline.example.solids import TOP, Building

@@ -16,10 +16,10 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from epitransfer.pipeline.core.files.depth_files import depth_map_path, read_depth_map, sample_depth_map
 from epitransfer.pipeline.core.files.tables import read_table
 from epitransfer.pipeline.core.flight import cameras_from_table
 from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.depth.depth_files import depth_map_path, read_depth_map, sample_depth_map
 from tests.support.truth.flight_truth import FlightTruth, facts
 
 # Every so many pixels of the example are compared; odd, so that it does not follow a pattern of the maps.

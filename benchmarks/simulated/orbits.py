@@ -13,7 +13,7 @@ from pathlib import Path
 
 import numpy as np
 
-from epitransfer.pipeline.core.files.depth_files import depth_map_path, read_depth_map, read_sky, sky_path
+from epitransfer.pipeline.depth.depth_files import depth_map_path, read_depth_map, read_sky, sky_path
 from tests.support.flights import epitransfer
 from tests.support.scenes.orbit import POSES, SKIES, find_truth, read_model, score_model, write_orbit
 from tests.support.scenes.suburb import name_inputs

@@ -19,13 +19,13 @@ from scipy.spatial.transform import Rotation
 
 from benchmarks.simulated import dense_town
 from benchmarks.support.measured import measured
-from epitransfer.pipeline.core.files.depth_files import (
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.depth.depth_files import (
     depth_map_path,
     local_sigma_path,
     read_depth_map,
     read_local_sigma,
 )
-from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.example.renderer import camera_rays
 from epitransfer.pipeline.example.site import enu_from_flight_axes
 

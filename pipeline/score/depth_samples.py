@@ -216,7 +216,7 @@ class MapSampleSource:
 
     def for_frame(self, frame: FrameView, seen: FrameReference) -> DepthSamples:
         """The depths in the map of one frame. They belong to no pair, so they have no parallax."""
-        from epitransfer.pipeline.core.files.depth_files import depth_map_path, sample_depth_map  # noqa: PLC0415 - loads GDAL
+        from epitransfer.pipeline.depth.depth_files import depth_map_path, sample_depth_map  # noqa: PLC0415 - loads GDAL
 
         pixels, size = _asked_pixels(seen), (frame.camera.width, frame.camera.height)
         depth_m, sigma_m = sample_depth_map(depth_map_path(self.maps, frame.frame_id), pixels, size)[:, :, None]

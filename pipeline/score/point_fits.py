@@ -54,7 +54,7 @@ MOST_POINTS = 12_000
 """More points do not register a map any better: their neighbours have the same errors."""
 # A reference under a smaller share of the points does not stand for the whole map.
 _WHOLE_SHARE = 0.5
-_CROWN_SPACING_M = 1.0
+_CROWN_SPACING_M = 0.9
 
 
 @dataclass(frozen=True, slots=True)

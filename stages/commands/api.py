@@ -235,7 +235,7 @@ class Run:
 
     def depth_map(self, frame_id: str) -> tuple[Singles, Singles]:
         """Depth and sigma (rows, columns) in metres, of the photo as given but resized; NaN where unknown."""
-        from epitransfer.pipeline.core.files.depth_files import depth_map_path, read_depth_map  # noqa: PLC0415 - slow to import
+        from epitransfer.pipeline.depth.depth_files import depth_map_path, read_depth_map  # noqa: PLC0415 - slow to import
 
         with self._reading("dense", "depth maps") as folder:
             path = depth_map_path(folder.output_path("dense") / "depth", frame_id)

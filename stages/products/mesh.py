@@ -7,10 +7,10 @@ from dataclasses import replace
 from epitransfer.pipeline.core.errors import InputError, quote
 from epitransfer.pipeline.core.export_settings import OWN_PRODUCT, ProductOptions
 from epitransfer.pipeline.core.facts import MeshFacts, require
-from epitransfer.pipeline.core.files.depth_files import depth_map_path
 from epitransfer.pipeline.core.files.layout import DENSE_DEPTH, PRODUCTS
 from epitransfer.pipeline.core.geodesy.crs import FrameTransform
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.depth.depth_files import depth_map_path
 from epitransfer.pipeline.products.meshes.mesh_files import save_mesh
 from epitransfer.pipeline.products.meshes.model import MeshInputs, build_mesh
 from epitransfer.pipeline.products.rasters.surface import Surface

@@ -5,6 +5,9 @@ from dataclasses import dataclass, replace
 import numpy as np
 import pytest
 
+from epitransfer.pipeline.core.facts import HeightModel
+from epitransfer.pipeline.refine.control.reference_kinds import decide_kind
+from epitransfer.pipeline.refine.control.reference_surface import ReferenceSurface, SurveyTraits
 from tests.support.scenes.drawn_references import Reference
 from tests.support.scenes.drawn_sites import HALF_M, SITES
 from tests.support.truth.reference_outcomes import FAULTS, judge_reference
@@ -48,6 +51,16 @@ def test_a_planted_error_is_found(tmp_path, fault):
 )
 def test_the_limits_of_a_reference_are_its_own(tmp_path, site, reference):
     assert_right(judge_reference(site, tmp_path, reference)[0])
+
+
+def test_a_coarse_model_under_a_closed_wood_is_terrain():
+    rng = np.random.default_rng(0)
+    places = rng.uniform(-60.0, 60.0, (8000, 2))
+    crowns_m = 25.0 + 4.0 * np.sin(places[:, 0] / 5.0) * np.sin(places[:, 1] / 6.0) + rng.normal(0.0, 1.0, len(places))
+    cells = np.mgrid[-95:100:10, -95:100:10].reshape(2, -1).T
+    model = np.column_stack([cells, rng.normal(0.0, 0.1, len(cells))])
+    surface = ReferenceSurface(model, None, 60.0, traits=SurveyTraits(is_raster=True))
+    assert decide_kind(surface, np.column_stack([places, crowns_m])) is HeightModel.TERRAIN
 
 
 @pytest.mark.slow

@@ -8,13 +8,13 @@ import numpy as np
 import pytest
 from scipy.spatial import cKDTree
 
-from epitransfer.pipeline.core.files.depth_files import (
+from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinates
+from epitransfer.pipeline.depth.depth_files import (
     depth_map_path,
     local_sigma_path,
     read_depth_map,
     read_local_sigma,
 )
-from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinates
 from epitransfer.pipeline.example.solids import Pole
 from epitransfer.pipeline.products.stereo import dense_photos
 from tests.support.flights import copied, epitransfer, outputs

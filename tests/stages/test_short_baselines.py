@@ -6,7 +6,7 @@ import cv2
 import numpy as np
 import pytest
 
-from epitransfer.pipeline.core.files.depth_files import read_depth_map
+from epitransfer.pipeline.depth.depth_files import read_depth_map
 from tests.support.flights import epitransfer
 
 

@@ -9,15 +9,15 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from epitransfer.pipeline.core.files.depth_files import (
+from epitransfer.pipeline.core.flight import Flight, ImageFile
+from epitransfer.pipeline.core.geometry.arrays import Bools, Bytes, Floats, Singles
+from epitransfer.pipeline.depth.depth_files import (
     local_sigma_path,
     read_depth_map,
     read_local_sigma,
     read_sky,
     sky_path,
 )
-from epitransfer.pipeline.core.flight import Flight, ImageFile
-from epitransfer.pipeline.core.geometry.arrays import Bools, Bytes, Floats, Singles
 from epitransfer.pipeline.inputs.images.fixed_pattern import hidden_pixels
 from epitransfer.pipeline.inputs.images.reading import read_reduced, shrunk_size
 from epitransfer.pipeline.inputs.readers.photos.image_decoding import decode_reduced

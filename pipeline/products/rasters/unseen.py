@@ -14,17 +14,17 @@ import numpy as np
 from scipy import ndimage
 
 from epitransfer.pipeline.core.errors import InputError
-from epitransfer.pipeline.core.files.depth_files import (
-    depth_map_path,
-    local_sigma_path,
-    read_depth_map,
-    read_local_sigma,
-)
 from epitransfer.pipeline.core.files.digests import digest_json
 from epitransfer.pipeline.core.flight import Flight, ImageFile
 from epitransfer.pipeline.core.geodesy.crs import FrameTransform
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.depth.depth_files import (
+    depth_map_path,
+    local_sigma_path,
+    read_depth_map,
+    read_local_sigma,
+)
 from epitransfer.pipeline.inputs.images.cache import read_preview
 from epitransfer.pipeline.inputs.images.reading import to_full_pixels
 from epitransfer.pipeline.products.rasters.array_store import ArrayStore

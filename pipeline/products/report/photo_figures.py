@@ -19,11 +19,11 @@ import pyarrow.parquet as pq
 from PIL import Image, WebPImagePlugin  # noqa: F401 - without it, Pillow imports all its formats
 
 from epitransfer.pipeline.core.errors import InputError
-from epitransfer.pipeline.core.files.depth_files import read_sky, sky_path
 from epitransfer.pipeline.core.files.layout import DENSE_DEPTH
 from epitransfer.pipeline.core.files.tables import read_table, table_errors
 from epitransfer.pipeline.core.flight import numpy_column, numpy_columns
 from epitransfer.pipeline.core.geometry.arrays import Bools, Bytes, Floats
+from epitransfer.pipeline.depth.depth_files import read_sky, sky_path
 from epitransfer.pipeline.depth.estimation import NEAR_EPIPOLE, NEAR_TRIFOCAL_PLANE
 from epitransfer.pipeline.inputs.images.cache import read_preview
 from epitransfer.pipeline.inputs.images.fixed_pattern import hidden_pixels

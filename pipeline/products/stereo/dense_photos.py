@@ -18,7 +18,14 @@ from typing import Any, NamedTuple
 import cv2
 import numpy as np
 
-from epitransfer.pipeline.core.files.depth_files import (
+from epitransfer.pipeline.core.files.writing import finished_file
+from epitransfer.pipeline.core.flight import Flight, select
+from epitransfer.pipeline.core.geodesy.crs import FrameTransform
+from epitransfer.pipeline.core.geodesy.enu import has_unit
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Bytes, Floats, Ints, Singles
+from epitransfer.pipeline.core.geometry.matches import SeenLens
+from epitransfer.pipeline.core.points.geoparquet import COVARIANCE
+from epitransfer.pipeline.depth.depth_files import (
     DEPTH_BITS,
     SIGMA_BITS,
     depth_map_path,
@@ -29,13 +36,6 @@ from epitransfer.pipeline.core.files.depth_files import (
     write_local_sigma,
     write_sky,
 )
-from epitransfer.pipeline.core.files.writing import finished_file
-from epitransfer.pipeline.core.flight import Flight, select
-from epitransfer.pipeline.core.geodesy.crs import FrameTransform
-from epitransfer.pipeline.core.geodesy.enu import has_unit
-from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Bytes, Floats, Ints, Singles
-from epitransfer.pipeline.core.geometry.matches import SeenLens
-from epitransfer.pipeline.core.points.geoparquet import COVARIANCE
 from epitransfer.pipeline.fuse.tile_fusion import grade_quality
 from epitransfer.pipeline.inputs.images.cache import WORKING_PX, read_luminance, read_preview
 from epitransfer.pipeline.inputs.images.false_colours import convert_to_grey

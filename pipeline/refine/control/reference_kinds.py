@@ -79,6 +79,10 @@ def _ignores_objects(surface: ReferenceSurface, points: Floats) -> bool:
         return False
     above_m = points[:, 2] - fit_heights(surface.find_neighbours(points, _CORNERS)[0]).height_at(points[:, :2])
     cells = rows_by_group(np.unique(points[:, :2] // surface.spacing_m, axis=0, return_inverse=True)[1].ravel())
+    # In a closed wood, no cell shows its ground. But its crowns rise and fall, and the terrain does not.
+    of_map, of_both = _measure_objects(surface, np.array([points[rows].mean(axis=0) for rows in cells.values()]))
+    if of_both < _SHARED_OBJECTS * of_map:
+        return True
     ground_m = np.array([np.quantile(above_m[rows], _GROUND_QUANTILE) for rows in cells.values()])
     standing_m = np.array([above_m[rows].mean() for rows in cells.values()]) - ground_m
     is_built_up = standing_m > max(np.median(standing_m), _ROUGH_M)

@@ -38,7 +38,7 @@ from epitransfer.pipeline.refine.control.reference_surface import (
 )
 from epitransfer.pipeline.refine.control.surface_errors import N_SIMILARITY, similarity_terms
 from epitransfer.pipeline.refine.control.surface_shift import SEARCH_M, measure_likeness, quadratic_terms
-from epitransfer.pipeline.refine.control.survey_errors import SurveyErrors
+from epitransfer.pipeline.refine.control.survey_errors import SurveyErrors, is_coarse
 
 EAST, NORTH, UP, ABOUT_EAST, ABOUT_NORTH, TURN, SCALE = range(7)
 """The parameters of a similarity: a shift in m, a rotation vector in rad, and the error of the scale as a share."""
@@ -290,6 +290,9 @@ def _fit_planes(
     of_similarity[_IN_HEIGHT, _IN_HEIGHT] += (bias_m / metres_per_unit[_IN_HEIGHT]) ** 2
     on_ground = found.unchanged & is_level
     height_bias_m, tilt_bias_rad = _measure_bias(around_m[on_ground], found.of_survey.take(on_ground))
+    if surface.is_terrain and not is_coarse(surface.spacing_m, surface.distance_m):
+        # What a fine terrain model hides is the grass, which `register_ground` allows for.
+        height_bias_m = 0.0
     of_similarity[[ABOUT_EAST, ABOUT_NORTH], [ABOUT_EAST, ABOUT_NORTH]] += tilt_bias_rad**2
     of_rivals = _spread_of_rivals(surface.find_rivals(moved[~found.on_wall]), found.upward[is_level])
     of_similarity[:3, :3] += of_rivals

@@ -14,8 +14,8 @@ import tifffile
 from PIL import Image, ImageOps
 
 from epitransfer.pipeline.core.errors import InputError
-from epitransfer.pipeline.core.files.depth_files import read_depth_map
 from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.depth.depth_files import read_depth_map
 from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.images.fixed_pattern import FixedPattern, hidden_pixels
 from epitransfer.pipeline.inputs.images.image_files import ImageFolders

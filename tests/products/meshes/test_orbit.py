@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import trimesh
 
-from epitransfer.pipeline.core.files.depth_files import depth_map_path, read_depth_map, read_sky, sky_path
+from epitransfer.pipeline.depth.depth_files import depth_map_path, read_depth_map, read_sky, sky_path
 from tests.support.flights import copied, epitransfer
 from tests.support.scenes.orbit import CAMERA, TOWER, find_truth, read_model, score_model, write_orbit
 from tests.support.scenes.suburb import name_inputs

@@ -14,8 +14,8 @@ import shapely
 from scipy.ndimage import distance_transform_edt
 
 from epitransfer.pipeline.core.export_settings import ContourInterval
-from epitransfer.pipeline.core.files.depth_files import write_depth_map, write_local_sigma
 from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.depth.depth_files import write_depth_map, write_local_sigma
 from epitransfer.pipeline.products.measuring.areas import Area
 from epitransfer.pipeline.products.measuring.volume import ScaleErrors, measure_each
 from epitransfer.pipeline.products.rasters.contours import trace_contours

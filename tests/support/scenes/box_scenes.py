@@ -9,7 +9,6 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from epitransfer.pipeline.core.files.depth_files import write_depth_map
 from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geodesy.crs import FrameTransform
 from epitransfer.pipeline.core.geometry.arrays import Floats
@@ -17,6 +16,7 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.depth.depth_files import write_depth_map
 from epitransfer.pipeline.products.meshes.model import MeshInputs
 from epitransfer.pipeline.products.rasters.surface import Surface
 from tests.support.files.point_files import synthetic_columns, write_points

@@ -12,10 +12,10 @@ import numpy as np
 import rasterio
 from scipy.spatial.transform import Rotation
 
-from epitransfer.pipeline.core.files.depth_files import write_depth_map
 from epitransfer.pipeline.core.flight import ImageFile
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.depth.depth_files import write_depth_map
 from epitransfer.pipeline.products.rasters.placed_photos import PlacedPhoto
 from epitransfer.pipeline.products.rasters.unseen import DepthMap
 from tests.support.scenes.terrain_scenes import CORNER

@@ -115,7 +115,7 @@ def _open_card(card, work):
     offset_s = "auto" if card.clock_offset_s is None else card.clock_offset_s
     angles_deg = [None] * 3 if card.mount.angles_rad is None else np.degrees(card.mount.angles_rad)
     mount = dict(zip(("yaw_deg", "pitch_deg", "roll_deg"), angles_deg, strict=True), lever_arm_m=card.mount.lever_arm_m)
-    config = IngestConfig(photos="card", mount=mount, clock_offset_s=offset_s, geoid=_GEOID_M)
+    config = IngestConfig(photos=str(work.scratch), mount=mount, clock_offset_s=offset_s, geoid=_GEOID_M)
     with (
         mock.patch.object(ingest, "read_recordings", return_value=recordings),
         mock.patch.object(links, "_read_features", lambda _, file, *__: photograph(file.sha256)),

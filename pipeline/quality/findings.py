@@ -67,7 +67,7 @@ _WRONG_SURVEY_ERROR = 0.01  # of the distance; a map with smaller errors still s
 _LEAST_WITHIN_TWO_SIGMAS = 0.9045  # of the errors against a reference: 95 %, less what one flight's sample explains
 # Of the errors of one part: with fewer, they are over twice their sigmas. One flight has only one tilt and one dome, so
 # it need not reach 95 %.
-_LEAST_OF_PART = 0.683  # less two sigmas of such a share among n places, which are about 1 / sqrt(n)
+_LEAST_OF_PART = 0.683  # less the sigma of such a share among n places, which is about 0.5 / sqrt(n)
 _MOST_CHANGED = 0.3  # of the ground and roofs may differ from a reference that holds the map
 LEAST_SCORED = 0.5  # of the points; a smaller part does not stand for the map
 _HELD_OUT = 0.25  # of a map that is tied to a reference; only this part can be scored
@@ -393,7 +393,7 @@ def _find_failed_part(facts: RunFacts) -> str | None:
         ("relative depths are", score.relative_depth, format_share),
     )
     for subject, check, write in parts:
-        if check and check.within_2_sigma < _LEAST_OF_PART - 1.0 / math.sqrt(check.n):
+        if check and check.within_2_sigma < _LEAST_OF_PART - 0.5 / math.sqrt(check.n):
             return (
                 f"{subject} off by over two sigmas at {100.0 * (1.0 - check.within_2_sigma):.0f} % of the measured "
                 f"places (sigma: {write(check.predicted)})"

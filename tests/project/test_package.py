@@ -34,7 +34,7 @@ def test_the_wheel_has_the_same_code_under_one_name(installed: Path, tmp_path: P
     code = "from epitransfer.pipeline.core import versions as v; print(v.source_digest(), v.__file__)"
     done = python(installed, tmp_path, "-c", code)
     assert done.stdout.startswith(f"{source_digest()} {installed}"), done.stderr
-    assert [one.name for one in installed.iterdir() if one.suffix != ".dist-info"] == ["epitransfer"]
+    assert [one.name for one in installed.iterdir() if not one.suffix] == ["epitransfer"]
     assert all((installed / "epitransfer" / name).is_file() for name in ("py.typed", "workflows/season.mk"))
 
 

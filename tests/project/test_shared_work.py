@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-import epitransfer.stages.depth
+from epitransfer.stages import depth
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.runner import PERFORMANCE_FIELDS
 from tests.support.flights import copied, epitransfer, outputs
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.shares_stages
 def test_a_shared_stage_is_computed_once_for_each_setting(small_run, tmp_path):
     found = []
-    with mock.patch.object(epitransfer.stages.depth, "run", wraps=epitransfer.stages.depth.run) as computed:
+    with mock.patch.object(depth, "run", wraps=depth.run) as computed:
         for number, range_m in enumerate((61.5, 61.5, 51.5)):
             run = copied(small_run, tmp_path / str(number))
             epitransfer("depth", run, f"--set=depth.max_range_m={range_m}").check_returncode()
@@ -29,7 +29,7 @@ def test_a_shared_stage_is_computed_once_for_each_setting(small_run, tmp_path):
 
 
 def count_computed_depths(run):
-    with mock.patch.object(epitransfer.stages.depth, "run", wraps=epitransfer.stages.depth.run) as computed:
+    with mock.patch.object(depth, "run", wraps=depth.run) as computed:
         epitransfer("depth", run, "--set=depth.max_range_m=41.5").check_returncode()
     return computed.call_count
 

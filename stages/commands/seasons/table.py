@@ -78,7 +78,8 @@ def _describe_card(
     elif error:
         problem = f"The dataset is not up to date with it. {describe_problem(error)}"
     if problem:
-        own_rows = (one for one in rows if one[1]["flight_id"] not in set_aside)
+        # A renamed card leaves a run behind, whose id is then set aside too.
+        own_rows = (one for one in rows if original or one[1]["flight_id"] not in set_aside)
         homes = [dataset for dataset, row in own_rows if row["name"] == (original or name)]
     if problem and homes and not (original or error):
         problem = f"The dataset keeps its earlier points. {problem}"

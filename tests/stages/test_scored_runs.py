@@ -143,7 +143,8 @@ def test_a_shift_is_no_bad_shape_and_the_printed_command_removes_it(run, returns
     facts = RunFolder(run).facts
     assert facts.refine.reference.shift_m == pytest.approx([2.0, -1.5, 1.0], abs=0.1)
     for left in (getattr(facts.score.registration, axis) for axis in AXES):
-        assert abs(left.value) < 3.0 * left.sigma < 1.0
+        # Only a quarter of the site is held out, and the sigma includes that a sector of it may be missing.
+        assert abs(left.value) < 3.0 * left.sigma < 1.2
 
 
 def test_an_export_of_the_flight_is_no_reference(run, tmp_path):

@@ -113,7 +113,7 @@ def test_two_processes_give_the_same_bytes(small_flight: Path, small_run: Path, 
 
 @pytest.mark.slow
 def test_five_processes_give_the_same_bytes(small_flight: Path, small_run: Path, tmp_path: Path) -> None:
-    on_five_cores = "from epitransfer.pipeline.core import machine; machine.default_jobs = lambda: 5"
+    on_five_cores = "from epitransfer.pipeline.core.workers import machine; machine.default_jobs = lambda: 5"
     program = f"{on_five_cores}; from epitransfer.__main__ import main; main()"
     words = ["run", str(small_flight / "workflow.toml"), "--out", str(tmp_path / "run"), "--jobs", "5"]
     done = subprocess.run([sys.executable, "-c", program, *words], capture_output=True, text=True, check=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import os
 import struct
@@ -9,12 +10,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import numpy as np
 from mcap.writer import Writer
 from PIL import Image
 
 from epitransfer.pipeline.core import limits
+from epitransfer.pipeline.inputs.readers.archives import unpack
 from epitransfer.pipeline.inputs.readers.log_formats import read_log
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import read_calibration
 from epitransfer.pipeline.inputs.readers.photos.mrk import read_marks
@@ -170,7 +173,21 @@ def _other(most: int, words: str) -> limits.Limit:
 
 
 _POSE, _POINT = "{}.25 1.3405 0.6266 1.6575 0.5 0.5 -0.5 0.5\n", "7{0:06}e-1 4153830.7 154.9 91.2 794.0 a.jpg P{0}\n"
+
+
+def _write_packed_zeros(path: Path, count: int) -> None:
+    """Gzip reads its members one after the other."""
+    n_blocks, rest = divmod(count, 1 << 24)
+    path.write_bytes(gzip.compress(bytes(1 << 24)) * n_blocks + gzip.compress(bytes(rest)))
+
+
+def _unpack(name: str) -> object:
+    with TemporaryDirectory(dir=Path(name).parent) as cache:
+        return unpack(Path(name), Path(cache))
+
+
 TRIALS = (
+    LimitTrial("unpacked bytes", ".gz", 200 << 20, limits.UNPACKED_BYTES, _write_packed_zeros, _unpack),
     LimitTrial("trajectory rows", ".tum", 36_000, limits.TABLE_ROWS, _lines("", _POSE), read_log),
     LimitTrial("geo.txt rows", ".txt", 2_000, limits.TABLE_ROWS,
         _lines("EPSG:32617\n", "{0}.jpg 738676.{0} 4153766.3 150.1 130 2 3\n"), read_log),

@@ -28,7 +28,7 @@ unexport PYTHONDONTWRITEBYTECODE
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-speed bench-jobs bench-tiles bench-terrain bench-references bench-poses bench-lasers bench-logs bench-cards bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
+.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-speed bench-wide bench-jobs bench-tiles bench-terrain bench-references bench-poses bench-lasers bench-logs bench-cards bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -50,7 +50,8 @@ help:
 	@echo "make lint                    check style, types and imports"
 	@echo "make fuzz                    test every reader with 10,000 damaged files, and every property with new cases"
 	@echo "make bench                   compare the depth kernel with OpenCV, and the matchers with the truth"
-	@echo "make bench-speed             time the sparse path on four flights beside release 0.7.0 (OPTIONS=--colmap adds COLMAP)"
+	@echo "make bench-speed             time the sparse path on four flights beside release 0.8.0 (OPTIONS=--colmap adds COLMAP)"
+	@echo "make bench-wide              time each command on a small and a large input, beside its floor"
 	@echo "make bench-jobs              run the everyday jobs as their users type them: share scored, errors, verdict, time"
 	@echo "make bench-tiles             score rendered flights over real LiDAR tiles: each figure beside its truth"
 	@echo "make bench-terrain           the same flights against terrain models, also with planted errors"
@@ -71,7 +72,7 @@ help:
 	@echo "make bench-rules             turn each rule off in turn, and print what it earns"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
 	@echo "make bench-autopilots        compare stated errors with the truth on 108 rendered flights with an autopilot"
-	@echo "make results                 write the tables of docs/results/"
+	@echo "make results                 write the paper's tables into docs/results/ and benchmarks/"
 	@echo "make docs                    write the documentation as web pages into docs/site"
 	@echo "make wheels                  check that Windows and macOS have all packages"
 	@echo "make pictures                write the picture of the README"
@@ -211,6 +212,12 @@ bench-speed: $(READY)
 	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),weedon chia river campus)'
 	$(BIN)/python -m benchmarks.speed.sparse_path $(FLIGHTS) --out "$${OUT:-runs/speed}" $(OPTIONS)
 
+# Takes about three CPU hours. OPTIONS='score copc --scales 1' runs some.
+bench-wide: $(READY)
+	$(call claim,runs/wide)
+	$(MAKE) data FLIGHTS='weedon chia'
+	$(BIN)/python -m benchmarks.speed.wide "$${OUT:-runs/wide}" $(OPTIONS)
+
 # OPTIONS='--sites town --tie' runs some, tied to their tiles.
 bench-tiles: $(QUICK)
 	$(call claim,runs/tiles)
@@ -337,7 +344,7 @@ results: $(READY) example room/workflow.toml
 	$(MAKE) data FLIGHTS='kitti euroc'
 	$(BIN)/python -m benchmarks.flights.real_depths "$${OUT:-runs/results}" $(OPTIONS)
 	$(BIN)/python -m benchmarks.flights.euroc_table "$${OUT:-runs/results}" --page docs/results/paper.md
-	$(BIN)/python docs/results.py docs/results "Example flight=runs/example" "Room with motion capture=runs/room" --real "$${OUT:-runs/results}"
+	$(BIN)/python docs/results.py benchmarks/paper_tables.md "Example flight=runs/example" "Room with motion capture=runs/room" --real "$${OUT:-runs/results}"
 	! command -v chromium >/dev/null || $(BIN)/python -m benchmarks.simulated.report_browser runs/example --pictures runs/example-report
 
 # Examples and runs stay: Make cannot tell which of their files are yours.

@@ -19,17 +19,17 @@ from pathlib import Path
 from PIL import Image
 
 import epitransfer
-from docs.results import table
-from epitransfer.pipeline.example.site import COMPOUND_CRS, UNDULATION_M
-from epitransfer.pipeline.match.networks.weights import find_matcher_weights
-from epitransfer.pipeline.products.report.error_figures import sensitivity_figures
-from epitransfer.pipeline.products.report.figures import DEPTH_COLORMAP, DIVERGING_COLORMAP, Figure
-from epitransfer.pipeline.products.report.photo_figures import (
+from docs.paper_photos import (
     degeneracy_figures,
     draw_masked,
     find_epipole,
     overlay_rows,
 )
+from docs.results import table
+from epitransfer.pipeline.example.site import COMPOUND_CRS, UNDULATION_M
+from epitransfer.pipeline.match.networks.weights import find_matcher_weights
+from epitransfer.pipeline.products.report.error_figures import sensitivity_figures
+from epitransfer.pipeline.products.report.figures import DEPTH_COLORMAP, DIVERGING_COLORMAP, Figure
 from epitransfer.pipeline.products.report.run_data import RunData
 from epitransfer.pipeline.score.baseline_models import BASELINES, find_model_folder
 from epitransfer.stages.engine.registry import STAGES

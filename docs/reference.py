@@ -6,7 +6,7 @@ import ast
 import json
 import re
 import textwrap
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import redirect_stdout
 from io import StringIO
@@ -15,18 +15,18 @@ from pathlib import Path
 from epitransfer.pipeline.core import limits
 from epitransfer.schemas import TABLES
 from epitransfer.stages.commands.app import _OS_ERRORS, COMMANDS, run
-from epitransfer.stages.commands.schema import config
+from epitransfer.stages.commands.schema import config, select_acting
 
 PROJECT = Path(__file__).resolve().parents[1]
 # An option that so many commands have is explained once.
 _SHARING_COMMANDS = 4
+# The others only pass results from stage to stage.
+_USERS_TABLES = ("pairs", "depths", "points", "observations", "ghosts")
 
 
 def write_reference(folder: Path) -> None:
     """Writes the pages into a folder."""
     folder.mkdir(exist_ok=True)
-    # An earlier version wrote this page, and Sphinx refuses one that no index lists.
-    (folder / "remedies.md").unlink(missing_ok=True)
     for page in (commands, settings, tables, errors, size_limits):
         (folder / f"{page.__name__}.md").write_text("\n".join(page()) + "\n", encoding="utf-8")
 
@@ -75,46 +75,43 @@ def settings() -> Iterator[str]:
     """All keys by stage."""
     with redirect_stdout(StringIO()) as printed:
         config(as_json=True)
-    yield "# All settings\n\nWrite them into a workflow file, or use `--set stage.key=value`.\n"
+    yield "# All settings\n\nWrite them into a workflow file, or use `--set stage.key=value`."
+    yield "The end of a key is its unit.\n"
     for stage, keys in json.loads(printed.getvalue()).items():
-        yield f"## {stage}\n\n| key | default | unit | meaning |\n|---|---|---|---|"
-        for key, found in keys.items():
+        yield f"## {stage}\n\n| key | default | meaning |\n|---|---|---|"
+        for key, found in select_acting(stage, keys).items():
             default = "" if found["default"] is None else f"`{json.dumps(found['default'])}`"
-            meaning = found["meaning"].removesuffix(f" ({found['unit']})")
-            yield f"| `{key}` | {default} | {found['unit']} | {_cell(meaning)} |"
+            yield f"| `{key}` | {default} | {_cell(found['meaning'])} |"
         yield ""
 
 
 def tables() -> Iterator[str]:
-    """All columns by table."""
-    yield "# All tables\n"
-    for table in TABLES.values():
+    """The columns of the tables that users read."""
+    yield "# Tables\n\n`epitransfer schema TABLE` prints the same for [every table of a run](../run_folder.md).\n"
+    for table in map(TABLES.__getitem__, _USERS_TABLES):
         yield f"## {table.name}\n\n{table.meaning} Version {table.version}.\n"
         yield "| column | type | unit | meaning |\n|---|---|---|---|"
         for column in table.columns:
-            yield f"| `{column.name}` | {column.type} | {column.unit or ''} | {_cell(column.meaning)} |"
+            unit = "" if column.unit in {None, "1"} else column.unit
+            yield f"| `{column.name}` | {column.type} | {unit} | {_cell(column.meaning)} |"
         yield ""
 
 
 def errors() -> Iterator[str]:
-    """What each error means and what to do."""
-    found = {}
+    """The messages of each code; those with gaps for values only if it has no other."""
+    found = defaultdict(list)
     for room in ("pipeline", "stages"):
         for path in sorted((PROJECT / room).rglob("*.py")):
             for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
                 if isinstance(node, ast.Call) and len(node.args) > 1 and _text(node.args[0]).startswith("E-"):
-                    hint = next((_text(word.value) for word in node.keywords if word.arg == "hint"), "")
-                    found.setdefault(_text(node.args[0]), {})[_text(node.args[1])] = hint
-    for code, message, hint in _OS_ERRORS.values():
-        found.setdefault(code, {})[message] = hint
+                    found[_text(node.args[0])].append(_text(node.args[1]))
+    for code, message, _ in _OS_ERRORS.values():
+        found[code].append(message)
     yield "# Errors\n\nThe program prints the code in brackets, such as `error[E-RUN-01]`, with what it found."
-    yield "Where this table gives no remedy, the last line of the message does.\n"
-    yield "| code | message | what to do |\n|---|---|---|"
+    yield "Its hint says what to do.\n"
     for code, messages in sorted(found.items()):
-        for message, hint in messages.items():
-            # Without fixed words, the text depends on what was found.
-            told = _cell(hint) if re.search("[a-z]", hint) else ""
-            yield f"| `{code}` | {_cell(message)} | {told} |"
+        whole = [message for message in messages if "…" not in message]
+        yield f"- `{code}`: {_cell('; '.join(dict.fromkeys(whole or messages[:1])))}"
 
 
 def size_limits() -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Writes the accuracy tables of the pages in docs/results, between their marks.
+"""Writes the tables of benchmarks/paper_tables.md, between their marks.
 
 Each run becomes a table in the layout of the paper: metrics as rows, methods as columns, on the pixels that all methods
 keep. The tables of real data come from the folder that benchmarks/flights/real_depths.py wrote.
@@ -14,8 +14,6 @@ from pathlib import Path
 from typing import Any
 
 BEGIN, END = "<!-- {}: written by `make results` -->", "<!-- end of {} -->"
-# The page that has the marks of each block.
-PAGES = {"results": "paper.md", "paper tables": "paper.md", "real depths": "accuracy.md"}
 SETS = ("kitti", "hololens")
 MATCHERS = {"xfeat": "XFeat", "raft": "RAFT"}
 # Names and order as in the paper.
@@ -39,20 +37,19 @@ ROWS = {
 }
 
 
-def main(folder: Path, runs: dict[str, Path], real: Path | None = None) -> None:
-    """Writes the tables into the pages of the folder."""
+def main(page: Path, runs: dict[str, Path], real: Path | None = None) -> None:
+    """Writes the tables into a page."""
     blocks = {"results": [table(name, run) for name, run in runs.items()]} if runs else {}
     if real is not None:
         figures = json.loads((real / "figures.json").read_text(encoding="utf-8"))
         figures = {name: figures[name] for name in SETS if name in figures}
         blocks |= {"real depths": [default_table(figures)], "paper tables": list(paper_tables(figures))}
-    write_blocks(folder, blocks)
+    write_blocks(page, blocks)
 
 
-def write_blocks(folder: Path, blocks: dict[str, list[str]]) -> None:
+def write_blocks(page: Path, blocks: dict[str, list[str]]) -> None:
     """Replaces the paragraphs between the marks of each block."""
     for name, paragraphs in blocks.items():
-        page = folder / PAGES[name]
         head, begin, rest = page.read_text(encoding="utf-8").partition(BEGIN.format(name))
         _, end, tail = rest.partition(END.format(name))
         if not end:
@@ -173,11 +170,11 @@ def _notes(metrics: dict[str, Any], published: dict[str, Any]) -> str:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("folder", type=Path)
+    parser.add_argument("page", type=Path)
     parser.add_argument("runs", nargs="*", metavar="NAME=RUN")
     parser.add_argument("--real", type=Path, metavar="FOLDER")
     options = parser.parse_intermixed_args()
     if not (options.runs or options.real) or not all("=" in given for given in options.runs):
         parser.error("give NAME=RUN, --real FOLDER or both")
     named = (given.split("=", 1) for given in options.runs)
-    main(options.folder, {name: Path(run) for name, run in named}, options.real)
+    main(options.page, {name: Path(run) for name, run in named}, options.real)

@@ -23,7 +23,9 @@ from epitransfer.schemas.points import POINTS as POINTS
 from epitransfer.schemas.pose_covariances import POSE_COVARIANCES as POSE_COVARIANCES
 from epitransfer.schemas.poses import POSES as POSES
 from epitransfer.schemas.relative_poses import RELATIVE_POSES as RELATIVE_POSES
+from epitransfer.schemas.scores import PIXELS as PIXELS
 from epitransfer.schemas.scores import SCORES as SCORES
+from epitransfer.schemas.timeline import TIMELINE as TIMELINE
 from epitransfer.schemas.tracks import TRACKS as TRACKS
 
 TABLES: dict[str, TableSchema] = {
@@ -33,6 +35,7 @@ TABLES: dict[str, TableSchema] = {
         FRAMES,
         TRACKS,
         CLOCKS,
+        TIMELINE,
         FIRST_CAMERAS,
         FIRST_POSES,
         OVERLAPS,
@@ -50,6 +53,6 @@ TABLES: dict[str, TableSchema] = {
         POINTS,
         OBSERVATIONS,
         GHOSTS,
-        SCORES,
+        PIXELS,
     )
 }

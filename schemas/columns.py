@@ -64,7 +64,7 @@ class TableSchema:
         if unknown := columns.keys() - names:
             raise SchemaError(f"{self.name}: no such column {', '.join(sorted(unknown))}")
         try:
-            arrays = [pa.array(columns[column.name], column.type) for column in self.columns]
+            arrays = [_to_arrow(columns[column.name], column.type) for column in self.columns]
         except (pa.ArrowInvalid, pa.ArrowTypeError) as error:
             raise SchemaError(f"{self.name}: {error}") from error
         table = pa.Table.from_arrays(arrays, schema=self.arrow_schema())
@@ -111,6 +111,11 @@ class TableSchema:
 def _arrow_schema(table: TableSchema) -> pa.Schema:
     metadata = {"epitransfer:table": table.name, "epitransfer:version": str(table.version)}
     return pa.schema([column.arrow_field() for column in table.columns], metadata=metadata)
+
+
+def _to_arrow(values: object, kind: pa.DataType) -> pa.Array | pa.ChunkedArray:
+    """`pa.array` would take the column of a table apart into Python objects."""
+    return values.cast(kind) if isinstance(values, pa.ChunkedArray) else pa.array(values, kind)
 
 
 def text(name: str, meaning: str, *, nullable: bool = False) -> Column:

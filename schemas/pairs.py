@@ -28,7 +28,8 @@ PAIRS = TableSchema(
         float64(
             "epipole_margin_px",
             "px",
-            "Distance from the epipole to the region of interest; negative inside it.",
+            "Distance from the epipole to the region of interest; negative inside it. Earlier runs have neither it "
+            "nor the epipole for a pair that baseline or view angle rejected.",
             nullable=True,
         ),
         float64("view_angle_deg", "deg", "Angle between the optical axes."),

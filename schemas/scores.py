@@ -1,8 +1,32 @@
-"""One row per compared pixel and method: estimated and reference depth."""
+"""The tables in the folder `scores`: the errors of each method, and the compared pixels."""
 
-from epitransfer.schemas.columns import TableSchema, flag, float32, float64, text
+from epitransfer.schemas.columns import TableSchema, count, flag, float32, float64, text
 
 SCORES = TableSchema(
+    "scores",
+    1,
+    "Depth errors, one row for each method and basis, on the pixels that the method keeps; in scores/scores.parquet.",
+    (
+        text("method", "The method, as in `depths`; a network; or `dense` for the depth maps."),
+        text(
+            "basis",
+            "delivered: the map as it is. registered: without its shift against the reference. control: without its "
+            "shift at the control points.",
+        ),
+        count("n", "Number of pixels."),
+        float64("kept_share", "1", "Their share of the pixels that have a reference.", nullable=True),
+        float64("abs_rel", "1", "Mean of |depth - reference| / reference.", nullable=True),
+        float64("sq_rel", "m", "Mean of (depth - reference)² / reference.", nullable=True),
+        float64("rmse", "m", "Root mean square of depth - reference.", nullable=True),
+        float64("rmse_log", "1", "The same of their logarithms.", nullable=True),
+        float64("mae", "m", "Mean of |depth - reference|.", nullable=True),
+        float64("delta1", "1", "Share of the depths within a factor of 1.25 of the reference.", nullable=True),
+        float64("delta2", "1", "The same for 1.25².", nullable=True),
+        float64("delta3", "1", "The same for 1.25³.", nullable=True),
+    ),
+)
+
+PIXELS = TableSchema(
     "pixels",
     3,
     "Estimated and reference depths of the same pixels.",

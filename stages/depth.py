@@ -6,7 +6,7 @@ from epitransfer.pipeline.core.facts import MatchFacts, PairFacts, RefineFacts
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.depth.estimation import FAR_UNCONFIRMED, TOO_FAR
 from epitransfer.pipeline.depth.settings import DepthConfig
-from epitransfer.pipeline.depth.step import DepthFolders, EstimatedDepths, OrientedMatches, transfer_depths
+from epitransfer.pipeline.depth.step import DepthFolders, EstimatedDepths, OrientedMatches, estimate_flight_depths
 from epitransfer.stages.engine.loading import load_flight
 from epitransfer.stages.engine.stage import Context
 
@@ -14,7 +14,7 @@ from epitransfer.stages.engine.stage import Context
 def run(config: DepthConfig, context: Context) -> str:
     """Computes the depths of all inliers, and checks them in further photos; writes `depths` and `further_depths`."""
     folders = DepthFolders(context.output_path("depths"), context.output_path("further_depths"))
-    depths = transfer_depths(_load(context), config, folders, context)
+    depths = estimate_flight_depths(_load(context), config, folders, context)
     context.record_facts(depths.facts)
     if missing := depths.missing_photos:
         context.warn(

@@ -83,7 +83,7 @@ def _summarise(points: FusedPoints, crs_name: str) -> str:
     listed = ", ".join(f"{count} {cause}" for cause, count in ghosts.items() if count)
     return (
         f"{sum(tile.rows for tile in points.tiles)} points in {pluralize(len(points.tiles), 'tile')}, {crs_name}; "
-        f"{pluralize(counts.contradictory, 'contradictory track')} dropped, "
+        f"{pluralize(counts.contradictory, 'point')} dropped whose pairs disagree, "
         f"{pluralize(counts.isolated + counts.looked_through, 'outlier')} removed"
         + (f"; ghosts removed: {listed}" if listed else "")
     )

@@ -32,7 +32,7 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
     inputs = _load(config, context, options)
     # First, since a log that was left out may be why the stage fails.
     unused = _list_unused_files(config, context)
-    folders = IngestFolders(context.output_path("images"), context.output_path("sweeps"))
+    folders = IngestFolders(*map(context.output_path, ("images", "sweeps", "timeline")))
     flight = ingest_flight(inputs, config, folders, context)
     for note in _list_notes(flight, config):
         say(f"note: {note}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from epitransfer.pipeline.core.errors import EmptyResultError
 from epitransfer.pipeline.core.facts import IngestFacts, PairFacts
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.match.matcher_factory import choose_matcher_device
@@ -29,6 +30,10 @@ def run(config: MatchConfig, context: Context) -> str:
 
 def _load(context: Context) -> MatchInputs:
     flight = add_orientation(context, load_flight(context, "cameras", "pairs", "images"))
+    if not flight.pairs:
+        raise EmptyResultError(
+            "E-PAIR-01", "no pair of frames can give depth", hint="to see why: epitransfer run --out RUN --to pair"
+        )
     return MatchInputs(
         frames=context.read("frames"),
         flight=flight,

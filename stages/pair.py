@@ -22,7 +22,8 @@ def run(config: PairConfig, context: Context) -> str:
     context.record_facts(pairs.facts)
     if pairs.scene.warning:
         context.warn(pairs.scene.warning)
-    return _summarise(pairs)
+    context.refusal = pairs.refusal
+    return "no pair can give depth" if pairs.refusal else _summarise(pairs)
 
 
 def _load(context: Context) -> PairInputs:

@@ -10,6 +10,7 @@ import numpy as np
 from epitransfer.pipeline.core.errors import EmptyResultError, run_checks
 from epitransfer.pipeline.core.facts import NO_GROUND, DepthFacts, IngestFacts, RefineFacts, ScoreFacts, require
 from epitransfer.pipeline.core.files.layout import DENSE_DEPTH, DENSE_POINTS
+from epitransfer.pipeline.core.files.tables import write_table
 from epitransfer.pipeline.core.geodesy.map_datum import MapDatum
 from epitransfer.pipeline.core.lengths import check_unit
 from epitransfer.pipeline.inputs.control_points import load_surveyed_points, with_expected_datum
@@ -18,6 +19,7 @@ from epitransfer.pipeline.inputs.readers.flight_log import MM_PER_M
 from epitransfer.pipeline.match.networks.weights import find_matcher_weights
 from epitransfer.pipeline.quality.references import SWEEPS
 from epitransfer.pipeline.quality.registration_words import describe_open_ground
+from epitransfer.pipeline.quality.score_bases import METRICS_FILE, read_scores
 from epitransfer.pipeline.refine.control.checkpoints import ReferenceShift
 from epitransfer.pipeline.score.baseline_models import BaselineOptions
 from epitransfer.pipeline.score.class_scores import summarize_classes
@@ -62,11 +64,12 @@ _SHIFT_SHARE = 0.25
 
 
 def run(config: ScoreConfig, context: Context) -> str:
-    """Compares `depths` with the reference; writes `scores/metrics.json` and `scores/pixels.parquet`."""
+    """Compares `depths` with the reference; writes the folder `scores`."""
     inputs = _load(config, context)
     folder = context.output_path("scores")
     score = score_map(inputs, config, folder, context)
-    (folder / "metrics.json").write_text(to_json(score.metrics), encoding="utf-8")
+    (folder / METRICS_FILE).write_text(to_json(score.metrics), encoding="utf-8")
+    write_table(folder / "scores.parquet", read_scores(folder))
     context.record_facts(score.facts)
     context.record_item_counts(len(inputs.views), 0)
     for warning in _list_warnings(score, len(inputs.views)):
@@ -200,7 +203,7 @@ def _summarise(score: MapScore) -> str:
     if not score.facts.matches_with_reference:
         problem = require(score.facts.registration).problem or NO_GROUND
         return f"nothing is scored: {problem}{_describe_kind(score.facts)}"
-    summary = summarize_scores(_without_shift(metrics)) + _describe_alignment(metrics, score.facts)
+    summary = summarize_scores(_without_shift(metrics)) + _describe_basis(metrics, score.facts)
     if "dense" in metrics:
         summary += f"; depth maps: {summarize_scores(_without_shift(metrics['dense']))}"
     summary += summarize_classes(_without_shift(metrics.get("dense", metrics))["by_class"])
@@ -215,31 +218,31 @@ def _describe_kind(facts: ScoreFacts) -> str:
 
 
 def _without_shift(metrics: Mapping[str, Any]) -> dict[str, Any]:
-    """The errors that the report leads with: those after the registration, if there is one."""
+    """The errors after the registration, if there is one."""
     return {**metrics, **(metrics["registered"] or {})}
 
 
-def _describe_alignment(metrics: Mapping[str, Any], heights: ScoreFacts) -> str:
-    """What follows AbsRel in the line of the stage."""
-    text = " after the heights were aligned" if heights.height_removed_m else ""
-    if metrics["registered"]:
-        text += f"{', and' if text else ''} without the map's shift"
-        delivered = (metrics.get("without_control") or metrics)["methods"][metrics["calibration"]["method"]]["all"]
-        if delivered["n"] and not heights.height_removed_m:
-            text += f" (as delivered {delivered['abs_rel']:.4f})"
-    if text and heights.shared_depth_sigma:
-        text += f"; that leaves out the error which all depths share (predicted: {heights.shared_depth_sigma:.4f})"
+def _describe_basis(metrics: Mapping[str, Any], facts: ScoreFacts) -> str:
+    """Of which map the AbsRel is; then that of the delivered one, if this has heights to compare."""
+    if not (metrics["registered"] or metrics.get("without_control") or facts.height_removed_m):
+        return ", in the delivered map"
+    text = ", after the map's shift is removed"
+    if facts.shared_depth_sigma:
+        text += f", which also hides a common error of the depths (predicted: {facts.shared_depth_sigma:.4f})"
+    delivered = (metrics.get("without_control") or metrics)["methods"][metrics["calibration"]["method"]]["all"]
+    if delivered["n"] and not facts.height_removed_m:
+        text += f"; the delivered map has {delivered['abs_rel']:.4f}"
     return text
 
 
 def _describe_reference(job: ScoringJob) -> str:
     text = "; only in the blocks that refine.reference did not use" if job.held_out_block_m else ""
     if job.shift and not job.shift.residuals:
-        text += "; LiDAR shifted by {:+.2f} m east, {:+.2f} m north, {:+.2f} m up".format(*job.shift.translation_m)
-    elif job.shift:
-        text += (
-            f"; all without the map's shift of {np.linalg.norm(job.shift.translation_m):.2f} m at the control points"
+        text += "; to fit it, the LiDAR is shifted by {:+.2f} m east, {:+.2f} m north, {:+.2f} m up".format(
+            *job.shift.translation_m
         )
+    elif job.shift:
+        text += f"; the map is {np.linalg.norm(job.shift.translation_m):.2f} m off at the control points"
     return text
 
 

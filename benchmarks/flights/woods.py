@@ -19,7 +19,7 @@ from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats
 from epitransfer.pipeline.core.points.class_codes import PointClass
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.products.rasters.grid import Grid
-from epitransfer.pipeline.products.rasters.gridding import fill_gaps, good_points, resample
+from epitransfer.pipeline.products.rasters.gridding import fill_gaps, locate_points, resample
 from epitransfer.pipeline.products.rasters.surface import Surface
 from epitransfer.stages.engine.results import open_points
 from epitransfer.stages.engine.run_folder import RunFolder
@@ -50,7 +50,7 @@ def _align(whole: Surface, other: Surface, grid: Grid) -> Grid:
 def _measure_share(surface: Surface, grid: Grid, is_wood: AnyArray) -> float:
     metres = Grid(grid.west, grid.north, 1.0, *is_wood.shape)
     has_point = np.zeros(is_wood.size, np.bool_)
-    for cells, *_ in good_points(surface.points, metres):
+    for cells, *_ in locate_points(surface.points, metres):
         has_point[cells] = True
     return float(has_point[is_wood.ravel()].mean())
 

@@ -47,6 +47,6 @@ def test_every_rule_has_a_reason_and_evidence(name):
 
 @pytest.mark.slow
 def test_the_results_page_has_one_row_for_each_rule():
-    page = (PROJECT / "docs/results/rules.md").read_text("utf-8")
+    page = (PROJECT / "benchmarks/rules/README.md").read_text("utf-8")
     rules = [rule for name in SUITES for rule in list_rules(load_suite(name).options)]
     assert sorted(re.findall(r"(?m)^\| `(\w+)` \|", page)) == sorted(rules)

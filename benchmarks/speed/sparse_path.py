@@ -1,7 +1,8 @@
 """CPU time, memory and points of `epitransfer run --jobs 1`, beside those of an earlier commit.
 
 Both commits take turns, with warm caches. The flight `three` is three small rendered photos, and `three-cold` the same
-without any compiled loop. Times are medians. The budget's unit is the CPU time to decode a photo in full.
+without any compiled loop. `example` and `leipzig` include their scores.
+Times are medians. The budget's unit is the CPU time to decode a photo in full.
 """
 
 from __future__ import annotations
@@ -21,9 +22,10 @@ from benchmarks.flights.flights_table import decoding_seconds, measure_colmap
 from benchmarks.speed.two_processes import read_timings
 from benchmarks.support.earlier_commits import call_python, check_out, compile_code
 from benchmarks.support.measured import measured
+from epitransfer.pipeline.example.example import write_example
 
 _FLIGHTS = ("weedon", "chia", "river", "campus")
-_SMALL = ("three", "three-cold")
+_SMALL = ("three", "three-cold", "example")
 _STEPS = {
     "ingest": ("ingest",),
     "match": ("pair", "match"),
@@ -46,6 +48,10 @@ class _Trial:
 
 
 def _name_inputs(flight: str, out: Path) -> list[str | Path]:
+    if flight == "example":
+        if not (out / flight).exists():
+            write_example(out / flight, jobs=2)
+        return [out / flight / "workflow.toml"]
     if flight not in _SMALL:
         return [PROJECT / "workflows" / "public" / f"{flight}.toml"]
     if not (out / "photos").exists():
@@ -80,13 +86,14 @@ def _try(source: Path, flight: str, run: Path, number: int, *, keep: bool) -> _T
 
 
 def _print_comparison(flight: str, before: Sequence[_Trial], now: Sequence[_Trial], *, colmap: bool) -> float:
-    """Returns the ratio of the CPU times."""
+    """Returns the median ratio of the CPU times within a trial."""
     cpu_s = [median(trial.cpu_s for trial in trials) for trials in (before, now)]
     memory_mib = [median(trial.memory_mib for trial in trials) for trials in (before, now)]
-    single = ", ".join(f"{new.cpu_s / old.cpu_s:.2f}" for old, new in zip(before, now, strict=True))
+    ratios = [new.cpu_s / old.cpu_s for old, new in zip(before, now, strict=True)]
+    single = ", ".join(f"{ratio:.2f}" for ratio in ratios)
     cells = [
         f"{cpu_s[0]:.1f}; {cpu_s[1]:.1f}",
-        f"{cpu_s[1] / cpu_s[0]:.2f} ({single})",
+        f"{median(ratios):.2f} ({single})",
         f"{memory_mib[0]:.0f}; {memory_mib[1]:.0f}",
         f"{before[0].points:,}; {now[0].points:,}",
     ]
@@ -94,7 +101,7 @@ def _print_comparison(flight: str, before: Sequence[_Trial], now: Sequence[_Tria
         peer_s = measure_colmap(CACHE / flight, cached_only=False).get("CPU s")
         cells.append(f"{cpu_s[1] / float(peer_s):.2f} of {peer_s} s" if peer_s else "failed")
     print(f"| `{flight}` | {' | '.join(cells)} |", flush=True)
-    return cpu_s[1] / cpu_s[0]
+    return median(ratios)
 
 
 def _print_budget(trials: dict[str, list[_Trial]]) -> None:
@@ -111,7 +118,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("flights", nargs="*", default=[*_SMALL, *_FLIGHTS])
     parser.add_argument("--out", type=Path, default=Path("runs/speed"))
-    parser.add_argument("--against", default="80b9a34", metavar="COMMIT")
+    parser.add_argument("--against", default="84c8406", metavar="COMMIT")
     parser.add_argument("--trials", type=int, default=3)
     parser.add_argument("--colmap", action="store_true", help="also run COLMAP, once for each flight")
     parser.add_argument("--keep", action="store_true", help="take the trials that are recorded in --out")

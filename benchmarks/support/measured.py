@@ -59,7 +59,7 @@ class _Processes:
 def measured(command: Sequence[str | Path], log: Path, *, check: bool = True) -> Cost:
     """Runs a command to its end, on a system with /proc. With `check`, a failure raises an error."""
     with log.open("w", encoding="utf-8") as stream:
-        start = time.perf_counter()
+        start, before_s = time.perf_counter(), _sum_children_s()
         process = subprocess.Popen([str(part) for part in command], stdout=stream, stderr=subprocess.STDOUT)
         processes = _Processes(process.pid)
         while process.poll() is None:
@@ -70,7 +70,13 @@ def measured(command: Sequence[str | Path], log: Path, *, check: bool = True) ->
     if check and code:
         last = log.read_text(encoding="utf-8", errors="replace")[-2000:]
         raise RuntimeError(f"{command[0]} ended with {code}:\n{last}")
-    return Cost(wall, processes.cpu_s, processes.peak_mib, code)
+    # The looks miss the last moments of each process.
+    return Cost(wall, max(processes.cpu_s, _sum_children_s() - before_s), processes.peak_mib, code)
+
+
+def _sum_children_s() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
 def allow_unusable(exit_code: int, log: Path) -> int:

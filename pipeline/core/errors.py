@@ -37,12 +37,17 @@ class EpiTransferError(Exception):
         self.expected = expected
         self.hint = hint
         self.others: tuple[EpiTransferError, ...] = ()  # further problems that `run_checks` found
+        self.report = ""  # the page that shows what the run had done by then
 
     def __str__(self) -> str:
         texts = [error.describe() for error in (self, *self.others)]
         if self.others:
             texts.append(f"{len(texts)} problems; correct all of them, then run the command again")
-        return "\n\n".join(texts)
+        return "\n\n".join(texts) + (f"\n  report   {self.report}" if self.report else "")
+
+    def to_json(self) -> dict[str, str]:
+        """The fields of this problem."""
+        return {name: getattr(self, name) for name in ("code", "message", "where", "found", "expected", "hint")}
 
     def describe(self) -> str:
         """The text of this problem, without the others."""

@@ -39,6 +39,7 @@ class Product(StrEnum):
     REPORT = "report"
     WEBMAP = "webmap"
     DEPTHS = "depths"
+    PAIR = "pair"
 
     @classmethod
     def _missing_(cls, value: object) -> Product | None:
@@ -120,9 +121,11 @@ VolumeBase = GroundBase | float | Path
 """What a volume is measured from: the ground, a height in the CRS of the map, or a raster of heights."""
 
 
-def parse_base(given: str | float | Path | None) -> VolumeBase:
-    """From a word, a number or the name of a file; the default is the plane."""
-    text = str(GroundBase.PLANE if given is None else given).strip()
+def parse_base(given: str | float | Path | None) -> VolumeBase | None:
+    """From a word, a number or the name of a file. With None, each outline has its own."""
+    if given is None:
+        return None
+    text = str(given).strip()
     if text.lower() in list(GroundBase):
         return GroundBase(text.lower())
     if re.fullmatch(r"[-+]?\d{0,6}\.?\d+", text):
@@ -173,6 +176,7 @@ class ExportFile(BaseModel):
     cell: float | None = None
     interval: float | str | None = None
     max_quality: int | None = None
+    max_sigma: float | None = None
     area: str | None = Field(default=None, json_schema_extra={"path": True})
     base: float | str | None = Field(default=None, json_schema_extra={"path": True, "words": list(GroundBase)})
     lossless: bool = False
@@ -181,6 +185,7 @@ class ExportFile(BaseModel):
     with_photos: bool = False
     max_depth: float | None = None
     plain: bool = False
+    pair: str | None = None
 
     @property
     def surface(self) -> SurfaceCut | None:

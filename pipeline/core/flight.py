@@ -314,10 +314,18 @@ def measured_poses_from_table(table: pa.Table) -> dict[str, MeasuredPose]:
 
 
 def _find_plain_tags(frames: pa.Table) -> list[bool]:
-    """Drones that know the time of their positions also tag their height above take-off, or have RTK."""
-    is_exif = [source.startswith("exif position") for source in frames.column("pose_source").to_pylist()]
+    """Drones that know the time of their positions also tag their height above take-off, or have RTK.
+
+    A photo that only its matches place shares the age of the tags around it.
+    """
+    sources = frames.column("pose_source").to_pylist()
+    is_exif = np.array([source.startswith("exif position") for source in sources], np.bool_)
+    is_unlogged = np.array([not source for source in frames.column("logged_source").to_pylist()], np.bool_)
+    is_untagged = is_unlogged & np.array(frames.column("position_replaced").to_pylist(), np.bool_)
     is_plain = np.isnan(numpy_column(frames, "above_takeoff_m")) & (numpy_column(frames, "sigma_east_m") > _RTK_M)
-    return list(is_plain & np.array(is_exif, np.bool_))
+    is_plain &= is_exif
+    are_most_plain = 2 * np.count_nonzero(is_plain) > np.count_nonzero(~is_untagged)
+    return list(is_plain | (is_untagged & are_most_plain))
 
 
 def build_measured_pose(

@@ -81,7 +81,9 @@ class EstimatedDepths:
     facts: DepthFacts
 
 
-def transfer_depths(inputs: OrientedMatches, config: DepthConfig, folders: DepthFolders, work: Work) -> EstimatedDepths:
+def estimate_flight_depths(
+    inputs: OrientedMatches, config: DepthConfig, folders: DepthFolders, work: Work
+) -> EstimatedDepths:
     """Epipolar transfer with error propagation, then a check of each depth in further photos."""
     adjusted = _list_adjusted_frames(inputs)
     readable = _select_readable(inputs.flight, adjusted, work)

@@ -1,5 +1,14 @@
 """Covariances of observations, of their differences and of their means, from those between the frames.
 
+p is the vector of a point from ref, q that from src, v the ref ray, a the `normal` of its depth, and M = v a^T. With
+the errors e of the translations and d of the rotations:
+
+    dX = (I - M) e_ref + M e_src - (I - M) [p]x d_ref - M [q]x d_src + pixel errors = J pose errors + pixel errors
+
+With the weights w of a mean, G_f = sum of w J_f for the photo f, and the covariances S of the poses:
+
+    Cov = sum over f, g of G_f S_fg G_g^T + sum of w^2 pixel errors
+
 Where one of these is not stored, an upper bound comes from `own`, the result of `observation_covariances`. With None,
 it is computed for the few observations that need it.
 """

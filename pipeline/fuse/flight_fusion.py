@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import compress
+from itertools import chain, compress
 from operator import attrgetter
 from pathlib import Path
 
@@ -29,11 +29,22 @@ from epitransfer.pipeline.depth.own_side import measure_off_side
 from epitransfer.pipeline.fuse.bodies import find_roofs
 from epitransfer.pipeline.fuse.covariances import error_factors, group_covariances
 from epitransfer.pipeline.fuse.depth_observations import DepthObservations, world_points
-from epitransfer.pipeline.fuse.ghosts import MARGIN, FusedTile, GhostCause, find_ghosts, remove_ghosts, tabulate_ghosts
+from epitransfer.pipeline.fuse.ghosts import (
+    MARGIN,
+    FusedTile,
+    GhostCause,
+    GhostFindings,
+    find_ghosts,
+    remove_ghosts,
+    tabulate_ghosts,
+)
 from epitransfer.pipeline.fuse.map_accuracy import spread_places
 from epitransfer.pipeline.fuse.observations import FusionInputs, make_observations, pair_number, write_by_tile
 from epitransfer.pipeline.fuse.tile_fusion import FusionCounts, FusionLimits, fuse_tile_with_tracks
 from epitransfer.schemas import GHOSTS
+
+# Tiles with up to so many points are searched for ghosts together. Each search repeats the work on its margin.
+_POINTS_AT_ONCE = 120_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +64,7 @@ class _Outline:
     tile: str
     box: Floats  # (2, 2) the lowest and the highest x and y of its points, m
     margin_m: float
+    n_points: int
 
     @property
     def window(self) -> Floats:
@@ -88,15 +100,18 @@ def fuse_depths(
     outlines = [outline for outline, _ in fused if outline]
     boxes = np.array([outline.box for outline in outlines])
 
-    def surround(outline: _Outline) -> tuple[list[_Outline], FusionInputs]:
-        low, high = outline.window
-        is_near = np.all((boxes[:, 0] <= high) & (boxes[:, 1] >= low), axis=1)
-        near = [outline, *(other for other in compress(outlines, is_near) if other is not outline)]
-        return near, scene.subset(names[frame] for frame in sorted(set().union(*(frames[one.tile] for one in near))))
+    def surround(group: list[_Outline]) -> tuple[list[_Outline], list[_Outline], FusionInputs]:
+        is_near = np.zeros(len(outlines), np.bool_)
+        for low, high in (outline.window for outline in group):
+            is_near |= np.all((boxes[:, 0] <= high) & (boxes[:, 1] >= low), axis=1)
+        own = {outline.tile for outline in group}
+        others = [outline for outline in compress(outlines, is_near) if outline.tile not in own]
+        seen = set().union(*(frames[outline.tile] for outline in (*group, *others)))
+        return group, others, scene.subset(names[frame] for frame in sorted(seen))
 
-    finished = list(
-        work.map_each(partial(_finish_tile, folders), map(surround, outlines), "ghosts", total=len(outlines))
-    )
+    groups = _group_tiles(outlines)
+    by_group = work.map_each(partial(_finish_group, folders), map(surround, groups), "ghosts", total=len(groups))
+    finished = list(chain.from_iterable(by_group))
     if not parquet_files(folders.ghosts):
         write_table(folders.ghosts / "none.parquet", GHOSTS.empty_table())
     written = sorted((tile for files, _ in finished for tile in files), key=attrgetter("name"))
@@ -128,17 +143,39 @@ def _fuse_tile(
     FusedTile(points, observations).save(scratch / tile)
     places_m = coordinates(points)[:, :2]
     margin_m = min(MARGIN * float(np.median(numpy_column(points, "depth_m"))), limits.tile_m)
-    return _Outline(tile, np.array([places_m.min(axis=0), places_m.max(axis=0)]), margin_m), counts
+    return _Outline(tile, np.array([places_m.min(axis=0), places_m.max(axis=0)]), margin_m, points.num_rows), counts
 
 
-def _finish_tile(
-    folders: FusionFolders, item: tuple[list[_Outline], FusionInputs]
+def _group_tiles(outlines: list[_Outline]) -> list[list[_Outline]]:
+    """Halves the points along the longer side, until each group is small or has one tile."""
+    if len(outlines) <= 1 or sum(outline.n_points for outline in outlines) <= _POINTS_AT_ONCE:
+        return [outlines] if outlines else []
+    middles = np.array([outline.box.mean(axis=0) for outline in outlines])
+    axis = np.argmax(np.ptp(middles, axis=0))
+    in_turn = [outlines[row] for row in np.argsort(middles[:, axis], kind="stable")]
+    so_far = np.cumsum([outline.n_points for outline in in_turn])
+    half = 1 + np.argmin(np.abs(so_far[:-1] - so_far[-1] / 2.0))
+    return _group_tiles(in_turn[:half]) + _group_tiles(in_turn[half:])
+
+
+def _finish_group(
+    folders: FusionFolders, item: tuple[list[_Outline], list[_Outline], FusionInputs]
+) -> list[tuple[list[TileFile], FusionCounts]]:
+    """Writes some tiles without their ghosts, which the tiles around them help to find."""
+    group, others, scene = item
+    tiles = [FusedTile.load(folders.scratch / outline.tile) for outline in group]
+    windows = [outline.window for outline in group]
+    around = [FusedTile.load(folders.scratch / other.tile).crop(windows) for other in others]
+    findings = find_ghosts(tiles, around, scene)
+    return [
+        _write_tile(folders, outline.tile, tile, found, scene)
+        for outline, tile, found in zip(group, tiles, findings, strict=True)
+    ]
+
+
+def _write_tile(
+    folders: FusionFolders, name: str, tile: FusedTile, found: GhostFindings, scene: FusionInputs
 ) -> tuple[list[TileFile], FusionCounts]:
-    """Writes the first of some tiles, without its ghosts."""
-    (own, *others), scene = item
-    tile = FusedTile.load(folders.scratch / own.tile)
-    around = [FusedTile.load(folders.scratch / other.tile).crop(*own.window) for other in others]
-    found = find_ghosts(tile, around, scene)
     causes = Counter(found.cause)
     counts = FusionCounts(
         drifting=causes[GhostCause.DRIFT],
@@ -147,11 +184,11 @@ def _finish_tile(
         unproven=causes[GhostCause.UNPROVEN],
     )
     if causes.keys() - {""}:
-        write_table(folders.ghosts / f"{own.tile}.parquet", tabulate_ghosts(tile, found, scene))
+        write_table(folders.ghosts / f"{name}.parquet", tabulate_ghosts(tile, found, scene))
     tile = remove_ghosts(tile, found, scene)
     if not tile.points.num_rows:
         return [], counts
-    write_table(folders.observations / f"{own.tile}.parquet", tile.observations)
+    write_table(folders.observations / f"{name}.parquet", tile.observations)
     crs = scene.transform.crs
     epoch = coordinate_epoch(scene.transform)
     points = add_shift_error(in_crs_units(tile.points, crs), np.square(scene.transform.sigma_m))

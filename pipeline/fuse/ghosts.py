@@ -16,7 +16,7 @@ from pyarrow import feather
 
 from epitransfer.pipeline.core.flight import numpy_column
 from epitransfer.pipeline.core.geodesy.units import metres_per_unit
-from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats, Singles
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats, Singles
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.points.geoparquet import COVARIANCE, coordinates
 from epitransfer.pipeline.core.points.selection import WORST_QUALITY
@@ -64,11 +64,14 @@ class FusedTile:
             *(feather.read_table(folder / f"{name}.arrow", memory_map=True) for name in ("points", "observations"))
         )
 
-    def crop(self, low: Floats, high: Floats) -> FusedTile:
-        """What tests a neighbour: some columns of the points in a box, between two corners (2,)."""
-        places_m = coordinates(self.points)[:, :2]
+    def crop(self, boxes: Sequence[Floats]) -> FusedTile:
+        """What tests its neighbours: some columns of the points in some boxes, each of two corners (2, 2)."""
+        x, y, _ = coordinates(self.points).T
+        is_inside = np.zeros(len(x), np.bool_)
+        for (west, south), (east, north) in boxes:
+            is_inside |= (west <= x) & (x <= east) & (south <= y) & (y <= north)
         narrow = FusedTile(self.points.select(_TESTED), self.observations.select(["point", "frame_id"]))
-        return narrow.select(np.all((places_m >= low) & (places_m <= high), axis=1))
+        return narrow.select(is_inside)
 
     def select(self, is_kept: AnyArray) -> FusedTile:
         """Some points (m,), with new numbers."""
@@ -86,11 +89,18 @@ class GhostFindings:
     doubt: Floats  # The further sigma of an unproven point, as a share of its depth; else 0
 
 
-def find_ghosts(tile: FusedTile, around: Sequence[FusedTile], scene: FusionInputs) -> GhostFindings:
-    """`around` are the parts of other tiles within the MARGIN. The scene has the photos of all."""
-    count = tile.points.num_rows
-    cause = np.where(numpy_column(tile.points, IS_DRIFTING), GhostCause.DRIFT, "").astype(object)
-    seen = _gather([tile, *around], scene)
+def find_ghosts(tiles: Sequence[FusedTile], around: Sequence[FusedTile], scene: FusionInputs) -> list[GhostFindings]:
+    """Of each tile. `around` are the parts of other tiles within the MARGIN. The scene has the photos of all."""
+    is_drifting = np.concatenate([numpy_column(tile.points, IS_DRIFTING) for tile in tiles])
+    found = _test_points(_gather([*tiles, *around], scene), is_drifting, scene)
+    starts = np.cumsum([tile.points.num_rows for tile in tiles[:-1]], dtype=np.int64)
+    return list(map(GhostFindings, np.split(found.cause, starts), np.split(found.doubt, starts)))
+
+
+def _test_points(seen: SeenPoints, is_drifting: Bools, scene: FusionInputs) -> GhostFindings:
+    """Of the first points, which `is_drifting` has."""
+    count = len(is_drifting)
+    cause = np.where(is_drifting, GhostCause.DRIFT, "").astype(object)
     if len(seen.xyz) < _FEWEST_POINTS:
         return GhostFindings(cause, np.zeros(count))
     bodies = join_bodies(seen)

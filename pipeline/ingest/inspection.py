@@ -383,7 +383,7 @@ def advise(
         if videos or bags:
             obstacle, unknown, notes = _check_recordings(videos, bags, taken["logs"], reader)
         else:
-            obstacle, unknown, notes = _check_photos(photos, logs, read)
+            obstacle, unknown, notes = _check_photos(photos, logs, read, reader)
     except (EpiTransferError, ModuleNotFoundError) as raised:
         if (error := missing_package_error(raised) if isinstance(raised, ModuleNotFoundError) else raised) is None:
             raise
@@ -421,10 +421,12 @@ def _check_recordings(
     return obstacle, unknown, notes + [_NO_POSITIONS.format("images")] * (not has_track)
 
 
-def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader) -> tuple[str, list[str], list[str]]:
+def _check_photos(
+    sources: Sequence[str], logs: Sequence[str], read: PhotoReader, reader: _LogReader
+) -> tuple[str, list[str], list[str]]:
     """Does the steps of ingest that need no matches; returns as `_check_recordings`."""
     files = _select_photos([file for source in sources for file in find_files(source, IMAGE_SUFFIXES)])
-    streams = [select_streams(boot) for name in logs for boot in read_log(name).boots]
+    streams = [select_streams(boot) for name in logs for boot in reader(name).boots]
     records, _ = select_best_bands([read(file) for file in files])
     records = [record for record in mark_copies(unify_cameras(complete_hemispheres(records))) if not record.is_copy]
     marks, _ = read_exposure_marks(files)

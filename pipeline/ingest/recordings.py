@@ -49,6 +49,7 @@ class IngestFolders:
 
     images: Path  # also masks
     sweeps: Path
+    timeline: Path | None = None  # for that table, which is written before anything can be refused
 
     @property
     def depth_images(self) -> Path:

@@ -9,6 +9,7 @@ import pyarrow as pa
 
 from epitransfer.pipeline.core.errors import EpiTransferError
 from epitransfer.pipeline.core.facts import IngestFacts
+from epitransfer.pipeline.core.files.tables import write_table
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.bag_rigs import (
     SweepSettings,
@@ -28,6 +29,7 @@ from epitransfer.pipeline.ingest.georeferencing.ingest_tables import (
 from epitransfer.pipeline.ingest.georeferencing.located_photos import admit_without_attitude
 from epitransfer.pipeline.ingest.georeferencing.log_streams import Mount
 from epitransfer.pipeline.ingest.georeferencing.photo_poses import GeoreferencedPhotos
+from epitransfer.pipeline.ingest.georeferencing.timeline import tabulate_timeline
 from epitransfer.pipeline.ingest.model_placing import (
     AbsoluteOrientation,
     FreeModel,
@@ -76,6 +78,8 @@ class IngestedFlight:
 def ingest_flight(inputs: IngestInputs, config: IngestConfig, folders: IngestFolders, work: Work) -> IngestedFlight:
     """Direct georeferencing, initial orientation, absolute orientation, and the check of the log."""
     recordings = read_recordings(inputs, config, folders, work)
+    if folders.timeline:
+        write_table(folders.timeline, tabulate_timeline(recordings.photos, recordings.logs, inputs.photo_root))
     log = georeference_flight(IngestJob(inputs, config, folders, work, recordings))
     model = _reconstruct(log)
     log, model = _try_spare_band(log, model)

@@ -12,8 +12,9 @@ import pyarrow as pa
 from epitransfer.pipeline.core.errors import EmptyResultError
 from epitransfer.pipeline.core.geometry.arrays import AnyArray
 from epitransfer.pipeline.core.progress import pluralize
-from epitransfer.pipeline.pair.pairing import PairCandidates, PairingFrames, PairRules, broken_limits, suggest_limits
+from epitransfer.pipeline.pair.pairing import PairCandidates, PairingFrames, PairRules, broken_limits
 from epitransfer.pipeline.pair.scene_extent import SceneExtent
+from epitransfer.pipeline.pair.wider_limits import suggest_limits
 from epitransfer.schemas import PAIRS
 
 
@@ -30,7 +31,7 @@ def tabulate_pairs(candidates: PairCandidates, ids: AnyArray, exceptions: Sequen
             "baseline_m": candidates.baseline_m,
             "epipole_u": pa.array(candidates.epipole_px[:, 0], mask=~finite),
             "epipole_v": pa.array(candidates.epipole_px[:, 1], mask=~finite),
-            "epipole_margin_px": pa.array(candidates.margin_px, mask=np.isnan(candidates.margin_px)),
+            "epipole_margin_px": candidates.margin_px,
             "view_angle_deg": np.degrees(candidates.view_angle_rad),
             "overlap": pa.array(candidates.overlap, mask=np.isnan(candidates.overlap)),
             "selected": candidates.reason == "",

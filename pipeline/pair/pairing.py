@@ -42,7 +42,7 @@ def pairs_within_distance(centres: Floats, nearest_m: float, farthest_m: float) 
 
 
 # Epipoles farther away count as at infinity.
-_INFINITE_PX = 1e6
+INFINITE_PX = 1e6
 
 
 def view_angles(ref: CameraPose, src: CameraPose) -> Floats:
@@ -59,7 +59,7 @@ def epipoles(ref: CameraPose, src: CameraPose, camera: Camera) -> Floats:
     centre = np.einsum("mji,mj->mi", ref.rotation, src.centre - ref.centre)
     with np.errstate(divide="ignore", invalid="ignore", over="ignore"):
         pixels = centre[:, :2] / centre[:, 2:] * (camera.fx, camera.fy) + (camera.cx, camera.cy)
-    far = ~(np.abs(pixels) < _INFINITE_PX).all(axis=1)
+    far = ~(np.abs(pixels) < INFINITE_PX).all(axis=1)
     return np.where(far[:, None], np.nan, pixels)
 
 
@@ -220,7 +220,7 @@ class PairCandidates:
     baseline_m: Floats  # (m,)
     view_angle_rad: Floats  # (m,)
     epipole_px: Floats  # (m, 2) undistorted pixels of ref; NaN at infinity
-    margin_px: Floats  # (m,) infinite if the epipole is at infinity; NaN if an earlier rule rejected the pair
+    margin_px: Floats  # (m,) infinite if the epipole is at infinity
     overlap: Floats  # (m,) NaN if an earlier rule rejected the pair
     reason: AnyArray  # (m,) why the pair is rejected; empty if selected
 
@@ -261,10 +261,10 @@ def select_by_own_motion(frames: PairingFrames, rules: PairRules, least_margin_p
     Its motion is that of its nearest pair in time. The sigma of each depth then masks the surroundings of the epipole.
     """
     found = select_pairs(frames, replace(rules, epipole_margin_px=min(least_margin_px, rules.epipole_margin_px)))
-    is_inside = found.margin_px < rules.epipole_margin_px
+    is_inside = (found.margin_px < rules.epipole_margin_px) & np.isfinite(found.overlap)
     rows = np.tile(np.flatnonzero(found.reason == ""), 2)
     frame = np.concatenate([ends[found.reason == ""] for ends in (found.ref, found.src)])
-    is_nearest = _rank_in_group(frame, (found.ref - found.src)[rows], ~is_inside[rows]) == 0
+    is_nearest = rank_in_group(frame, (found.ref - found.src)[rows], ~is_inside[rows]) == 0
     is_forward = np.zeros(len(frames.centre), np.bool_)
     is_forward[frame[is_nearest]] = is_inside[rows[is_nearest]]
     is_refused = is_inside & ~(is_forward[found.ref] | is_forward[found.src])
@@ -320,7 +320,7 @@ def _evaluate_pairs(frames: PairingFrames, pairs: Ints, rules: PairRules) -> Pai
     _set_reason(reason, baseline > high, "baseline", baseline, "m, above", high)
     wide, widest_deg = angle > rules.max_view_angle_rad, np.degrees(rules.max_view_angle_rad)
     _set_reason(reason, wide, "view angle", np.degrees(angle), "deg, above", widest_deg)
-    epipole, margin = _epipoles_and_margins(frames, pairs, rules, reason == "")
+    epipole, margin = _epipoles_and_margins(frames, pairs, rules)
     _set_reason(
         reason, margin < rules.epipole_margin_px, "epipole margin", margin, "px, below", rules.epipole_margin_px
     )
@@ -329,10 +329,10 @@ def _evaluate_pairs(frames: PairingFrames, pairs: Ints, rules: PairRules) -> Pai
     return PairCandidates(i, j, baseline, angle, epipole, margin, overlap, reason)
 
 
-def _epipoles_and_margins(frames: PairingFrames, pairs: Ints, rules: PairRules, alive: Bools) -> tuple[Floats, Floats]:
+def _epipoles_and_margins(frames: PairingFrames, pairs: Ints, rules: PairRules) -> tuple[Floats, Floats]:
     epipole, margin = np.full((len(pairs), 2), np.nan), np.full(len(pairs), np.nan)
     for index, camera in enumerate(frames.cameras):
-        rows = np.flatnonzero(alive & (frames.camera[pairs[:, 0]] == index))
+        rows = np.flatnonzero(frames.camera[pairs[:, 0]] == index)
         ref, src = frames.poses(pairs[rows, 0]), frames.poses(pairs[rows, 1])
         epipole[rows] = epipoles(ref, src, camera)
         above_ground_m, range_m = frames.above_ground_m[pairs[rows, 0]], rules.limit_ranges(pairs[rows, 0])
@@ -379,9 +379,7 @@ def _set_reason(reason: AnyArray, failed: Bools, what: str, found: Floats, unit:
         reason[row] = f"{what} {found[row]:.3g} {unit} {limits[row]:.3g}"
 
 
-# Pairs per photo: more cost time and add little. The best pairs of a photo come first in each direction, so that
-# neighbouring strips are tied to each other.
-PAIRS_PER_PHOTO = 8
+# The best pairs of a photo come first in each direction, so that neighbouring strips are tied to each other.
 _SECTORS = 8
 # Longer baselines, as a share of the distance, no longer make a pair better: the photos look less alike.
 _BEST_BASELINE = 0.25
@@ -389,8 +387,8 @@ _BEST_BASELINE = 0.25
 _BEST_FORWARD = 0.15
 
 
-def keep_best_pairs(found: PairCandidates, centres: Floats, scene_m: float | Floats) -> PairCandidates:
-    """Rejects the selected pairs that are not among the `PAIRS_PER_PHOTO` best of their photos.
+def keep_best_pairs(found: PairCandidates, centres: Floats, scene_m: float | Floats, per_photo: int) -> PairCandidates:
+    """Rejects the selected pairs that are not among the `per_photo` best of their photos.
 
     The two best pairs of a photo always stay. `scene_m` is the distance of the scene, of all pairs or (m,) of each.
     """
@@ -404,11 +402,11 @@ def keep_best_pairs(found: PairCandidates, centres: Floats, scene_m: float | Flo
     photo = np.concatenate([found.ref[rows], found.src[rows]])
     towards = np.concatenate([sector, sector + _SECTORS // 2]) % _SECTORS
     twice = np.concatenate([score, score])
-    in_sector = _rank_in_group(photo * _SECTORS + towards, -twice)
-    rank = _rank_in_group(photo, in_sector, -twice).reshape(2, -1)
-    surplus = (rank.max(axis=0) >= PAIRS_PER_PHOTO) & (rank.min(axis=0) >= 2)
+    in_sector = rank_in_group(photo * _SECTORS + towards, -twice)
+    rank = rank_in_group(photo, in_sector, -twice).reshape(2, -1)
+    surplus = (rank.max(axis=0) >= per_photo) & (rank.min(axis=0) >= min(per_photo, 2))
     reason = found.reason.copy()
-    reason[rows[surplus]] = f"surplus, one of its photos has {PAIRS_PER_PHOTO} better pairs"
+    reason[rows[surplus]] = f"surplus, one of its photos has {per_photo} better pairs"
     return replace(found, reason=reason)
 
 
@@ -416,7 +414,7 @@ def keep_consecutive_pairs(found: PairCandidates) -> PairCandidates:
     """Rejects the selected pairs of each ref but that with the latest src."""
     rows = np.flatnonzero(found.reason == "")
     reason = found.reason.copy()
-    reason[rows[_rank_in_group(found.ref[rows], -found.src[rows]) > 0]] = "not consecutive (pair.consecutive)"
+    reason[rows[rank_in_group(found.ref[rows], -found.src[rows]) > 0]] = "not consecutive (pair.consecutive)"
     return replace(found, reason=reason)
 
 
@@ -479,8 +477,16 @@ def pair_lone_frames(found: PairCandidates, frames: PairingFrames, rules: PairRu
     frame, other = frame[exists], other[exists]
     tried = _evaluate_pairs(frames, np.column_stack([np.maximum(frame, other), np.minimum(frame, other)]), rules)
     rows = np.flatnonzero(tried.reason == "")
-    chosen = rows[_rank_in_group(frame[rows], np.abs(frame - other)[rows]) < _LAST_RESORTS]
+    chosen = rows[rank_in_group(frame[rows], np.abs(frame - other)[rows]) < _LAST_RESORTS]
     return _join_candidates([(tried, chosen), (found, np.arange(len(found.ref)))], n_frames)
+
+
+def add_next_frames(found: PairCandidates, frames: PairingFrames, rules: PairRules) -> PairCandidates:
+    """Also each frame with the one before it. So a flight without a pair shows how far it is from the limits."""
+    later = np.arange(1, len(frames.centre))
+    tried = _evaluate_pairs(frames, np.column_stack([later, later - 1]), rules)
+    blocks = [(found, np.arange(len(found.ref))), (tried, np.flatnonzero(tried.reason != ""))]
+    return _join_candidates(blocks, len(frames.centre))
 
 
 def join_separate_parts(found: PairCandidates, n_frames: int, least_overlap: float) -> PairCandidates:
@@ -489,11 +495,11 @@ def join_separate_parts(found: PairCandidates, n_frames: int, least_overlap: flo
     part = label_components(np.column_stack([found.ref, found.src])[selected], n_frames)
     rows = np.flatnonzero((part[found.ref] != part[found.src]) & (found.overlap >= least_overlap))
     reason = found.reason.copy()
-    reason[rows[_rank_in_group(found.ref[rows] * n_frames + part[found.src[rows]], -found.overlap[rows]) == 0]] = ""
+    reason[rows[rank_in_group(found.ref[rows] * n_frames + part[found.src[rows]], -found.overlap[rows]) == 0]] = ""
     return replace(found, reason=reason)
 
 
-def _rank_in_group(group: Ints, *keys: AnyArray) -> Ints:
+def rank_in_group(group: Ints, *keys: AnyArray) -> Ints:
     """Place of each row in its group, from 0, sorted by the keys; the first key counts most."""
     order = np.lexsort((*keys[::-1], group))
     inside = group[order]
@@ -512,22 +518,3 @@ def broken_limits(found: PairCandidates, rules: PairRules) -> dict[str, Bools]:
         "epipole_margin_px": found.margin_px < rules.epipole_margin_px,
         "min_overlap": found.overlap < rules.min_overlap,
     }
-
-
-def suggest_limits(frames: PairingFrames, rules: PairRules, scene_m: float) -> dict[str, object]:
-    """The fewest settings of [pair], with values, that give a flight without pairs some; empty if none does."""
-    # Beyond these limits a pair gives no depth.
-    shortest, longest = min(0.01 * scene_m, rules.baseline_m[0]), 3.0 * scene_m
-    open_rules = replace(
-        rules, baseline_factors=None, baseline_m=(shortest, longest), max_view_angle_rad=np.pi / 2.0, min_overlap=0.1,
-        epipole_margin_px=-_INFINITE_PX, report_factor=1.0,
-    )  # fmt: skip
-    found = select_pairs(frames, open_rules)
-    broken = broken_limits(found, rules)
-    changes = np.stack(list(broken.values()), axis=1)[found.reason == ""]
-    if not len(changes):
-        return {}
-    best = np.argmin(changes.sum(axis=1))
-    needed, is_inside = changes[best], found.margin_px[found.reason == ""][best] < 0.0
-    values = (two_digits(shortest), two_digits(longest)), 90.0, -_INFINITE_PX if is_inside else 0.0, 0.1
-    return {name: value for name, value, must in zip(broken, values, needed, strict=True) if must}

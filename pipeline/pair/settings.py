@@ -15,7 +15,8 @@ class PairConfig(StageConfig):
     """Limits for the selected pairs."""
 
     baseline_m: tuple[float, float] | Literal["auto"] = Field(
-        default="auto", description="Shortest and longest baseline; auto: from the height above ground (m)"
+        default="auto",
+        description="Shortest and longest baseline, such as [8, 16]; auto: from the height above ground (m)",
     )
     max_view_angle_deg: float = Field(
         default=45.0, gt=0.0, le=90.0, description="Largest angle between the optical axes (deg)"
@@ -41,6 +42,9 @@ class PairConfig(StageConfig):
     max_range_m: AutoDistance = Field(
         default="auto",
         description="Largest range of the ground used for min_overlap and roi; auto: from the height above ground (m)",
+    )
+    per_photo: int = Field(
+        default=8, ge=1, description="Number of best pairs that each photo keeps; more cost time and add little (1)"
     )
     consecutive: bool = Field(
         default=False, description="Pair each photo only with the last earlier one within these limits, as in the paper"

@@ -9,6 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from epitransfer.pipeline.core.errors import EmptyResultError
 from epitransfer.pipeline.core.facts import Distances, MeasuredScene, PairFacts, require
 from epitransfer.pipeline.core.flight import Flight, capture_order, numpy_column, select
 from epitransfer.pipeline.core.geometry.arrays import Floats
@@ -20,6 +21,7 @@ from epitransfer.pipeline.pair.pairing import (
     PairingFrames,
     PairRules,
     add_connecting_pairs,
+    add_next_frames,
     allow_short_baselines,
     flight_distances,
     is_forward_flight,
@@ -65,6 +67,7 @@ class ChosenPairs:
     scene: SceneExtent
     n_frames: int
     facts: PairFacts
+    refusal: EmptyResultError | None = None  # if no pair is selected
 
 
 def choose_pairs(inputs: PairInputs, config: PairConfig, run: Map = map) -> ChosenPairs:
@@ -92,14 +95,16 @@ def choose_pairs(inputs: PairInputs, config: PairConfig, run: Map = map) -> Chos
         candidates = select_by_own_motion(views, rules, relaxed.epipole_margin_px)
         is_forward = is_forward_flight(candidates, rules, usable.num_rows)
         nearer_m = scene.distance_m * np.minimum(scales[candidates.ref], scales[candidates.src])
-        candidates = keep_best_pairs(candidates, views.centre, nearer_m)
+        candidates = keep_best_pairs(candidates, views.centre, nearer_m, config.per_photo)
         candidates, causes = _connect_view_graph(candidates, inputs, views, relaxed)
         if causes:
             candidates = pair_lone_frames(candidates, views, _widen_limits(rules, inputs.flight, views, config))
             causes = _label_selected(candidates, "one of its photos has no other pair") | causes
+    refusal = None
     if not np.any(candidates.reason == ""):
+        candidates = add_next_frames(candidates, views, rules)
         problems = inputs.frames.filter(pc.invert(inputs.frames["usable"]))["problem"].to_pylist()
-        raise explain_no_pairs(candidates, views, rules, scene, problems)
+        refusal = explain_no_pairs(candidates, views, rules, scene, problems)
 
     ids = numpy_column(usable, "frame_id")
     table = tabulate_pairs(candidates, ids, explain_exceptions(candidates, rules, causes))
@@ -107,12 +112,13 @@ def choose_pairs(inputs: PairInputs, config: PairConfig, run: Map = map) -> Chos
     facts = PairFacts(
         assumed_above_ground_m=ASSUMED_ABOVE_GROUND_M if scene.is_assumed else None,
         distances=distances,
+        baseline_limits_m=rules.baseline_m,
         ground_height_m=float(np.median(ground_m)) if np.isfinite(ground_m).any() else None,
         forward_motion=is_forward or None,
     )
     if own := {name: factor for name, factor in zip(ids, range_factors.tolist(), strict=True) if factor != 1.0}:
         facts |= PairFacts(range_factors=own)
-    return ChosenPairs(table, scene, usable.num_rows, facts)
+    return ChosenPairs(table, scene, usable.num_rows, facts, refusal)
 
 
 def order_usable_frames(frames: pa.Table) -> pa.Table:

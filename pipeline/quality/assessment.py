@@ -22,7 +22,6 @@ from epitransfer.pipeline.core.facts import (
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.quality.checkpoints import list_open_points
 from epitransfer.pipeline.quality.findings import (
-    DOUBTFUL_SIGMAS,
     FINDINGS,
     LEAST_SCORED,
     can_judge_shape,
@@ -150,18 +149,6 @@ def _list_remarks(facts: RunFacts) -> Iterator[QualityIssue]:
         for rank, condition in (("caution", finding.caution), ("note", finding.note)):
             if condition and (found := condition(facts)):
                 yield QualityIssue(kind.value, rank, f"{found} {finding.remedy}".rstrip())
-
-
-def would_gain_by_tie(facts: RunFacts) -> bool:
-    """Whether the tiles of the score would place the map much better, or give its heights a zero."""
-    if facts.refine.is_tied or not find_reference_kind(facts.score).can_tie:
-        return False
-    found = facts.score.registration
-    if not found or found.without_datum_m is None or describe_small_score(facts):
-        return False
-    shifts = zip((found.horizontal_m, found.up_m), facts.score.reference_sigma_m, strict=True)
-    is_off = any(one and abs(one.value) > DOUBTFUL_SIGMAS * math.hypot(one.sigma, sigma_m) for one, sigma_m in shifts)
-    return is_off or facts.ingest.height_datum in {"takeoff", "unknown"}
 
 
 def has_place(facts: RunFacts) -> bool:

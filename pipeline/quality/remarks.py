@@ -54,7 +54,7 @@ def find_overruled(facts: RunFacts) -> str | None:
     lenses = [phrase for phrase in facts.ingest.overruled if phrase not in poses]
     missing = [phrase for phrase in lenses if phrase.startswith(_MISSING)]
     wrong = [*list_overruled_poses(facts).describe(), *(phrase for phrase in lenses if phrase not in missing)]
-    sentences = [f"The photos overruled {' and '.join(wrong)}."] if wrong else []
+    sentences = [f"The photos contradict {' and '.join(wrong)}; the map follows the photos."] if wrong else []
     if missing:
         sentences.append(f"The run estimated {' and '.join(missing)}.")
     return " ".join(sentences) or None
@@ -82,9 +82,9 @@ def find_no_check(facts: RunFacts) -> str | None:
 def find_few_checkpoints(facts: RunFacts) -> str | None:
     """What a checked map lacks for the standard."""
     checked = facts.score.checkpoints or facts.refine.checkpoints
-    if (count := checked.n if checked else 0) >= ASPRS_MIN_CHECKPOINTS or not (checked or facts.score):
+    if not checked or not 0 < checked.n < ASPRS_MIN_CHECKPOINTS:
         return None
-    return f"{pluralize(count, 'checkpoint')}, but ASPRS requires {ASPRS_MIN_CHECKPOINTS} for a full test."
+    return f"{pluralize(checked.n, 'checkpoint')}, but ASPRS requires {ASPRS_MIN_CHECKPOINTS} for a full test."
 
 
 def find_unrefined_pairs(facts: RunFacts) -> str | None:

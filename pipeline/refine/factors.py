@@ -6,13 +6,21 @@ from collections.abc import Sequence
 from functools import partial
 
 import numpy as np
+from scipy.linalg.lapack import dpotrf
 from scipy.sparse import csr_array
 
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats, Ints
 from epitransfer.pipeline.core.geometry.compiled import unlocked
 from epitransfer.pipeline.core.workers.threads import ONE_THREAD, Step, Threads
-from epitransfer.pipeline.refine.blas import add_product, factorize_upper, solve_upper, subtract_square
-from epitransfer.pipeline.refine.fronts import LEAST_SHARED_WORK, FactorFile, Front, Phase, append_steps, find_fronts
+from epitransfer.pipeline.refine.fronts import (
+    LEAST_SHARED_WORK,
+    FactorFile,
+    Front,
+    Phase,
+    append_steps,
+    find_fronts,
+    solve_upper,
+)
 from epitransfer.pipeline.refine.selected_inverse import SelectedInverse
 
 NOT_DETERMINED = "matches and log do not determine every pose (matrix singular or not finite)"
@@ -143,14 +151,15 @@ class _Elimination:
     def _factorize_own(self, number: int) -> None:
         front = self._fronts[number]
         rows = self._rows[number] = np.empty((front.size, front.width))
-        self._updates[number] = np.empty((len(front.later),) * 2)
+        self._updates[number] = np.zeros((len(front.later),) * 2)
         places = np.empty(len(self._diagonal), np.int32)
         places[front.list_unknowns()] = np.arange(front.width)
         _fill_rows(rows, self._row_ends[front.own.start :], self._columns, self._values, places)
         self._add_children(front, rows, 0, slice(0, front.size))
-        upper = rows[:, : front.size]
-        if not factorize_upper(upper) or not np.all(upper.diagonal() ** 2 > _LEAST_PIVOT * self._diagonal[front.own]):
+        upper, failed_column = dpotrf(rows[:, : front.size])
+        if failed_column or not np.all(upper.diagonal() ** 2 > _LEAST_PIVOT * self._diagonal[front.own]):
             raise np.linalg.LinAlgError(NOT_DETERMINED)
+        rows[:, : front.size] = upper
 
     def _solve_tile(self, number: int, tile: slice) -> None:
         rows = self._rows[number]
@@ -160,10 +169,9 @@ class _Elimination:
         front = self._fronts[number]
         update = self._updates[number]
         ahead = self._rows[number][:, front.size :]
-        _clear_upper_half(update, tile.start, tile.stop)
         self._add_children(front, update, front.size, tile)
-        subtract_square(update[tile, tile], ahead[:, tile])
-        add_product(update[tile, tile.stop :], ahead[:, tile].T, ahead[:, tile.stop :], -1.0)
+        update[tile, tile] -= ahead[:, tile].T @ ahead[:, tile]
+        update[tile, tile.stop :] -= ahead[:, tile].T @ ahead[:, tile.stop :]
 
     def _add_children(self, front: Front, matrix: Floats, first_place: int, tile: slice) -> None:
         for child in front.children:
@@ -187,13 +195,6 @@ def _fill_rows(rows: Floats, row_ends: Ints, columns: AnyArray, values: Floats, 
             rows[row, column] = 0.0
         for entry in range(row_ends[row], row_ends[row + 1]):
             rows[row, places[columns[entry]]] = values[entry]
-
-
-@unlocked
-def _clear_upper_half(matrix: Floats, start: int, stop: int) -> None:
-    for row in range(start, stop):
-        for column in range(row, len(matrix)):
-            matrix[row, np.uint64(column)] = 0.0
 
 
 @unlocked

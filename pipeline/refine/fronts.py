@@ -11,6 +11,7 @@ from tempfile import TemporaryFile
 from threading import Lock
 
 import numpy as np
+from scipy.linalg import solve_triangular
 from scipy.sparse import csr_array
 
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
@@ -124,3 +125,8 @@ class FactorFile:
             self._file.seek(front.first_byte)
             self._file.readinto(rows.data)
         return rows
+
+
+def solve_upper(upper: Floats, right: Floats, *, is_transposed: bool = False) -> None:
+    """Replaces `right` (s, c) by U^-1 right, or by U^-T right."""
+    right[...] = solve_triangular(upper, right, trans="T" if is_transposed else "N", check_finite=False)

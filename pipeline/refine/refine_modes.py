@@ -120,12 +120,14 @@ class _FlightMode(LoggedMode):
         survey = self.inputs.survey
         if callable(survey):
             survey = survey(lambda: with_refined_poses(log, self._adjust(free)))
+        tilt_sigma_rad, heading_sigma_rad = _find_turn_sigmas_rad(self.inputs.ingested.placement)
         observed = replace(
             free,
             tie_tracks=joined.sample(MOST_POINTS, self.work.map_each) if survey.surface else (),
             sources=_name_sources(self.inputs.frames),
             scale_sigma=_find_scale_sigma(self.config, self.inputs.ingested),
-            tilt_sigma_rad=_tilt_sigma_rad(self.inputs.ingested.placement),
+            tilt_sigma_rad=tilt_sigma_rad,
+            heading_sigma_rad=heading_sigma_rad,
         )
         surveyed, facts = self._adjust_and_check_log(observed, survey)
         flight = replace(surveyed.flight, rejected_pairs=joined.rejected)
@@ -177,6 +179,8 @@ def _find_scale_sigma(config: RefineConfig, ingested: IngestFacts) -> float:
     return config.trajectory_scale_sigma if ingested.world == LOCAL_WORLD else 0.0
 
 
-def _tilt_sigma_rad(placement: ModelPlacement | None) -> float:
-    """That of a model which noisy positions have levelled; one control point only shifts it."""
-    return float(np.radians(placement.tilt_sigma_deg)) if placement and placement.by is PlacedBy.POSITIONS else 0.0
+def _find_turn_sigmas_rad(placement: ModelPlacement | None) -> tuple[float, float]:
+    """Of the tilt and the heading of a model which noisy positions have placed; one control point only shifts it."""
+    if placement is None or placement.by is not PlacedBy.POSITIONS:
+        return 0.0, 0.0
+    return float(np.radians(placement.tilt_sigma_deg)), float(np.radians(placement.heading_sigma_deg))

@@ -15,8 +15,7 @@ from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats, Ints
 from epitransfer.pipeline.core.geometry.compiled import unlocked
 from epitransfer.pipeline.core.geometry.groups import rows_by_group
 from epitransfer.pipeline.core.workers.threads import Step
-from epitransfer.pipeline.refine.blas import add_product, solve_upper
-from epitransfer.pipeline.refine.fronts import FactorFile, Front, Phase, append_steps
+from epitransfer.pipeline.refine.fronts import FactorFile, Front, Phase, append_steps, solve_upper
 
 
 class SelectedInverse:
@@ -86,15 +85,15 @@ class SelectedInverse:
         size = self._fronts[number].size
         inverse = self._inverses[number]
         across = inverse[:size, size:][:, tile]
-        add_product(across, self._factors[number][:, size:], inverse[size:, size:][:, tile], -1.0, is_first=True)
+        across[...] = -(self._factors[number][:, size:] @ inverse[size:, size:][:, tile])
         np.copyto(inverse[size:, :size][tile], across.T)
 
     def _fill_own(self, number: int, tile: slice) -> None:
         size = self._fronts[number].size
         inverse = self._inverses[number]
         filled_columns = self._own_inverses[number][:, tile.start :]
-        add_product(inverse[tile, :size], filled_columns[tile], filled_columns.T, 1.0, is_first=True)
-        add_product(inverse[tile, :size], inverse[tile, size:], self._factors[number][:, size:].T, -1.0)
+        inverse[tile, :size] = filled_columns[tile] @ filled_columns.T
+        inverse[tile, :size] -= inverse[tile, size:] @ self._factors[number][:, size:].T
 
     def _pass_on(self, number: int, child: int, tile: slice) -> None:
         places = self._fronts[child].places

@@ -49,7 +49,7 @@ def sample_class_errors(points: PointCloud, near: NearbyReturns) -> RandomSample
     rows = np.sort(np.unique(key, return_index=True)[1][:_MOST_PER_SHARD])
     p = points.p_in_enu_m[rows]
     returns, classes, tree = near.returns, near.classes, near.tree
-    surface = fit_surfaces(p, returns, tree, near.spacing_m)
+    surface = fit_surfaces(p, returns, tree, near.spacing_m, near.rough_m)
     nearest = tree.query(p)[1]
     error_m = np.where(surface.is_surface, surface.signed_m, p[:, 2] - returns[nearest, 2])
     is_covered = is_near_return(surface, near.spacing_m)

@@ -64,9 +64,11 @@ class LocalSurface:
         return np.where(self.is_surface, np.abs(self.signed_m), self.nearest_m)
 
 
-def fit_surfaces(points_in_enu_m: Floats, returns_in_enu_m: Floats, tree: cKDTree, spacing_m: float) -> LocalSurface:
-    """Fits a plane to the returns (m, 3) near each point (n, 3), ENU m; `tree` is that of the returns."""
-    rough_m = measure_roughness(tree)
+def fit_surfaces(
+    points_in_enu_m: Floats, returns_in_enu_m: Floats, tree: cKDTree, spacing_m: float, rough_m: float | None = None
+) -> LocalSurface:
+    """Fits a plane to the returns (m, 3) near each point (n, 3), ENU m; `tree` and `rough_m` are of the returns."""
+    rough_m = measure_roughness(tree) if rough_m is None else rough_m
     blocks = [
         _fit_block(points_in_enu_m[first : first + _SURFACE_BLOCK], returns_in_enu_m, tree, spacing_m, rough_m)
         for first in range(0, max(len(points_in_enu_m), 1), _SURFACE_BLOCK)
@@ -388,7 +390,7 @@ def _distance_to_reference(points: Floats, near: NearbyReturns, from_above: bool
     """Distance of each point to the reference, and whether the reference covers the point."""
     if len(near.returns) < NEIGHBOURS or not np.isfinite(near.spacing_m):
         return np.full(len(points), np.nan), np.zeros(len(points), np.bool_)
-    surface = fit_surfaces(points, near.returns, near.tree, near.spacing_m)
+    surface = fit_surfaces(points, near.returns, near.tree, near.spacing_m, near.rough_m)
     if not from_above:
         is_over_plane = surface.is_surface & (np.abs(surface.signed_m) <= TOLERANCES_M[-1])
         return surface.distance_m, is_near_return(surface, near.spacing_m) | is_over_plane
@@ -422,7 +424,7 @@ def _completeness_sample(seen: Floats, points: Floats) -> RandomSample:
     distance = np.full(len(seen), np.inf)
     if len(points) and len(seen):
         distance = np.asarray(
-            cKDTree(points).query(seen, distance_upper_bound=math.nextafter(TOLERANCES_M[-1], 9e9))[0]
+            build_tree(points).query(seen, distance_upper_bound=math.nextafter(TOLERANCES_M[-1], 9e9))[0]
         )
     missed = np.searchsorted(np.array(TOLERANCES_M), distance, side="left")
     one = hash_rows(np.rint(seen / _SAME_RETURN_M).astype(np.int64))

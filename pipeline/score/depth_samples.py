@@ -126,7 +126,7 @@ def align_methods(depths: pa.Table, methods: tuple[str, ...]) -> DepthSamples:
     return DepthSamples(
         methods,
         np.asarray(pair_names, object)[pair[last]],
-        np.asarray(depths["frame_id"].to_numpy(), object)[last],
+        np.asarray(depths["frame_id"].take(last).to_numpy(), object),
         pixels[:, 0],
         values("parallax_deg")[:, -1],
         depth,
@@ -152,15 +152,16 @@ class MatchSampleSource:
     """The delivered depths, at the pixels of the matches."""
 
     depths: Path  # folder of the dataset `depths`
-    methods: tuple[str, ...]  # every method in it, the published one first
+    methods: tuple[str, ...]  # those that are read, the published one first
 
     def for_frames(self, frames: Sequence[FrameView]) -> DepthSamples:
         """Reads the samples of some frames."""
         ids = pa.array([frame.frame_id for frame in frames])
+        is_wanted = pc.field("frame_id").isin(ids) & pc.field("method").isin(self.methods)
         with table_errors(self.depths, "depths"):
             dataset = open_dataset(self.depths)
             parts = [name for name in _SIGMA_PARTS if name in dataset.schema.names]
-            rows = dataset.to_table(columns=[*_COLUMNS, *parts], filter=pc.field("frame_id").isin(ids))
+            rows = dataset.to_table(columns=[*_COLUMNS, *parts], filter=is_wanted)
         return align_methods(rows, self.methods)
 
 
@@ -297,6 +298,7 @@ _FRAMES_AT_ONCE = 20
 
 def locate_map(source: MatchSampleSource, views: Sequence[FrameView], max_range_m: float) -> MapArea | None:
     """Where the published depths lie, up to a range; None without any."""
+    source = replace(source, methods=source.methods[:1])
     places, ranges_m = {}, []
     for number, view in enumerate(views):
         if number % _FRAMES_AT_ONCE == 0:

@@ -32,7 +32,6 @@ from epitransfer.pipeline.inputs.readers.lidar.decoding import (
 from epitransfer.pipeline.inputs.readers.lidar.height_rasters import read_raster_cells
 from epitransfer.pipeline.inputs.readers.lidar.kept_returns import KeptReturns
 from epitransfer.pipeline.inputs.readers.lidar.tiles import NOISE_CLASSES, LidarTile
-from epitransfer.pipeline.score.tile_contents import measure_step_m
 
 # Cells of the coverage mask per range, and their largest number along an axis.
 _CELLS_PER_REACH, _MOST_CELLS = 12.0, 1_000
@@ -315,6 +314,8 @@ def _check_one_survey(survey: LidarSurvey, folder: Path, index: AnyArray, paths:
     """Stops if a file repeats the ground of others at another height. Nothing tells which of them is right."""
     if not survey.from_above or any(tile.is_raster for tile in survey.tiles):
         return
+    from epitransfer.pipeline.score.tile_contents import measure_step_m  # noqa: PLC0415 - decoders need no numba
+
     shared = defaultdict(list)
     for earlier, later in _list_shared_cells(index, paths):
         shared[paths[index["piece"][later[0]]]].append((index[earlier], index[later]))

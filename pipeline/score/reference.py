@@ -69,7 +69,7 @@ from epitransfer.pipeline.score.surveys import (
 
 _RIM_SHARE = 0.2  # of the distance of the scene
 _FEWEST_FRAMES = 16  # fewer frames see hardly fewer returns
-_MOST_PROJECTED = 100_000  # returns; they give a share to 0.2 %, and each frame thousands of pixels
+_MOST_PROJECTED = 40_000  # returns; they give a share to 0.5 %, and each frame thousands of pixels
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,7 +192,8 @@ class NearbyReturns:
         return build_tree(self.returns[:, :2])
 
     @cached_property
-    def _rough_m(self) -> float:
+    def rough_m(self) -> float:
+        """See `measure_roughness`."""
         return measure_roughness(self.tree)
 
     @cached_property
@@ -230,7 +231,7 @@ class NearbyReturns:
         field, centre = require(self.field), frame.pose.centre
         in_enu = rays @ frame.pose.rotation.T
         met_m = field.cast(centre, in_enu, self.max_range_m / np.linalg.norm(rays, axis=1))
-        found = trace_depths(frame.camera, frame.pose, rays, met_m, self.tree, self.spacing_m, self._rough_m)
+        found = trace_depths(frame.camera, frame.pose, rays, met_m, self.tree, self.spacing_m, self.rough_m)
         points = centre + (found.depth_m[:, None] * in_enu)[found.valid]
         # With few returns on a wall or pole, the plane may come from the background. The height field shows this.
         is_hidden = is_occluded(centre, points, field, self.max_range_m)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -50,7 +51,7 @@ from epitransfer.pipeline.score.reference import (
 )
 from epitransfer.pipeline.score.reference_error import ReferenceAccuracy
 from epitransfer.pipeline.score.relative_errors import PredictedParts
-from epitransfer.schemas import SCORES
+from epitransfer.schemas import PIXELS
 
 # The pixels that a method keeps, and those that every method keeps: the second axis of the sums below.
 PIXEL_SETS = ("all", "common")
@@ -105,15 +106,20 @@ class FrameScore:
         common: Bools = np.asarray(samples.kept.all(axis=1))
         sets = [[samples.kept[:, m], common] for m in methods]
 
-        def by(group: Ints, count: int) -> Floats:
-            return np.array(
-                [
-                    [error_sums(samples.depth_m[of, m], reference[of], group[of], count) for of in sets[m]]
-                    for m in methods
-                ]
-            )
-
         ranges = range_edges_m(max_range_m)
+        # One pass fills all bins. On each axis, the first has the pixels beyond the edges.
+        shape = 2, len(ranges), len(PARALLAX_EDGES_DEG)
+        bins = 1 + bin_indices(distance, ranges), 1 + bin_indices(samples.parallax_deg, PARALLAX_EDGES_DEG)
+        cell = np.ravel_multi_index((common, *bins), shape)
+        sums = np.array(
+            [
+                error_sums(samples.depth_m[of, m], reference[of], cell[of], math.prod(shape)).reshape(*shape, -1)
+                for m, (of, _) in enumerate(sets)
+            ]
+        )
+        # From "not common" and "common" to `PIXEL_SETS`.
+        sums[:, 0] += sums[:, 1]
+
         kept = samples.kept[:, 0]
         depth, sigma, true = samples.depth_m[kept, 0], samples.sigma_m[kept, 0], reference[kept]
         spread, pose = scored.reference.spread_m[kept], scored.pose_sigma_m[kept]
@@ -123,9 +129,9 @@ class FrameScore:
             n_matches=n_matches,
             n_visible=n_visible,
             n_scored=len(reference),
-            errors=by(np.zeros(len(reference), np.int64), 1)[:, :, 0],
-            by_range=by(bin_indices(distance, ranges), len(ranges) - 1),
-            by_parallax=by(bin_indices(samples.parallax_deg, PARALLAX_EDGES_DEG), len(PARALLAX_EDGES_DEG) - 1),
+            errors=sums.sum(axis=(2, 3)),
+            by_range=sums[:, :, 1:].sum(axis=3),
+            by_parallax=sums[:, :, :, 1:].sum(axis=2),
             frame_id=frame_id,
             calibration=CalibrationSums.of(depth, sigma, true, total),
             calibration_alone=CalibrationSums.of(depth, sigma, true, own),
@@ -296,10 +302,10 @@ def _score_near(job: ScoringJob, views: Sequence[FrameView], near: NearbyReturns
         without_height = _remove_shift(job, of_height, job.middle_m)
     points = job.cloud.near_frames(views) if job.cloud else None
     shard = _FrameShard(job, job.samples.for_frames(views), points, _depth_maps(job, views))
-    delivered = shard.score(near, views, without_height, job.registered)
     # Depth images move with their camera, so control points cannot shift them.
     if job.shift is None or isinstance(near, DepthImages):
-        return delivered
+        return shard.score(near, views, without_height, job.registered)
+    delivered = shard.score(near, views, without_height, job.registered, has_table=False)
     # The shift removes the position error that all frames share, which is by far the larger part.
     shifted = [_replace_position_error(view, job.shift.covariance) for view in views]
     # Control points are fitted to the rays of the photos. That places the cameras, and leaves the scale of the map.
@@ -323,12 +329,14 @@ class _FrameShard:
         views: Sequence[FrameView],
         removed: _RemovedShift | None,
         registered: MapShift | None = None,
+        *,
+        has_table: bool = True,
     ) -> list[Scores]:
         """Against one place of the reference; then those of the `registered` map."""
         job = self.job
         seen = [near.seen_by(view) for view in views]
         mine = [self.samples.for_frame(view, reference) for view, reference in zip(views, seen, strict=True)]
-        out = self._score_depths(views, seen, mine, removed, has_table=True)
+        out = self._score_depths(views, seen, mine, removed, has_table=has_table)
         if not (job.cloud and self.points and isinstance(near, NearbyReturns)):
             return [out]
         parts = removed.parts if removed else None
@@ -477,8 +485,8 @@ def on_control_points(pixels: Floats, view: FrameView, control_m: Floats) -> Boo
     in_cam = (control_m - view.pose.centre) @ view.pose.rotation
     in_cam = in_cam[in_cam[:, 2] > 0.0]
     radius = np.maximum(view.camera.focal_px * _RADIUS_M / in_cam[:, 2], _LEAST_PX)
-    away = np.linalg.norm(pixels[:, None] - view.camera.project(in_cam), axis=2)
-    return np.any(away <= radius, axis=1)
+    across, down = pixels.T[:, None] - view.camera.project(in_cam).T[..., None]
+    return np.any(across**2 + down**2 <= radius[:, None] ** 2, axis=0)
 
 
 def _table(scored: ScoredPixels) -> pa.Table:
@@ -486,7 +494,7 @@ def _table(scored: ScoredPixels) -> pa.Table:
     samples, reference = scored.samples, scored.reference
     count = len(samples.methods)
     depth, sigma = samples.depth_m.ravel(), samples.sigma_m.ravel()
-    return SCORES.from_columns(
+    return PIXELS.from_columns(
         {
             "pair_id": np.repeat(samples.pair_id, count),
             "frame_id": np.repeat(samples.frame_id, count),
@@ -525,9 +533,9 @@ def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder
     n_shards = -(-_ENOUGH_SHARDS // max(len(groups), 1)) if is_aerial else 1
     shards = [(group, rows) for group in groups for rows in _split_group(len(group), n_shards)]
     score = partial(_score_shard, job, RecentPhotos(1))
-    with pq.ParquetWriter(folder / "pixels.parquet", SCORES.arrow_schema(), compression="zstd") as writer:
+    with pq.ParquetWriter(folder / "pixels.parquet", PIXELS.arrow_schema(), compression="zstd") as writer:
         for parts in context.map(score, shards, shard=1, label="groups of frames", here=here):
-            SCORES.check(parts[0].pixels)
+            PIXELS.check(parts[0].pixels)
             writer.write_table(parts[0].pixels)
             for whole, part in zip(found, parts, strict=True):
                 whole.frames.extend(part.frames)

@@ -22,12 +22,15 @@ from epitransfer.pipeline.core.export_settings import ExportFile, parse_base
 from epitransfer.pipeline.core.files.storage import refuse_url
 from epitransfer.pipeline.core.files.tables import read_table
 from epitransfer.pipeline.core.geometry.arrays import Floats, Singles
+from epitransfer.pipeline.core.points.geoparquet import mark_geometry
+from epitransfer.pipeline.core.points.selection import has_sigma
 from epitransfer.pipeline.core.progress import ProgressReporter, send_messages
 from epitransfer.pipeline.core.workers.machine import choose_jobs
 from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
 from epitransfer.pipeline.quality.assessment import Assessment, assess
+from epitransfer.pipeline.quality.score_bases import read_scores
 from epitransfer.pipeline.quality.verdict import Judgement, Verdict, verdict_fields
-from epitransfer.schemas import POINTS, TABLES
+from epitransfer.schemas import POINTS, SCORES, TABLES
 from epitransfer.stages.commands.app import environment_error
 from epitransfer.stages.commands.child_process import call_in_child
 from epitransfer.stages.commands.compare import write_comparison
@@ -199,32 +202,46 @@ class Run:
             return {name: state.status for name, state in stage_states(folder, stored_configuration(folder)).items()}
 
     def points(
-        self, bbox: Sequence[float] | None = None, max_quality: int | None = None, *, dense: bool = False
+        self,
+        bbox: Sequence[float] | None = None,
+        max_quality: int | None = None,
+        *,
+        dense: bool = False,
+        max_sigma: float | None = None,
     ) -> pa.Table:
         """The sparse or the dense points; possibly none.
 
         `bbox` is (xmin, ymin, xmax, ymax) in `crs`; only its tiles are read. `max_quality` is 1 (best) to 4 (all).
+        `max_sigma` limits `sigma_z_m`. `geopandas.GeoDataFrame.from_arrow` finds the geometry and its CRS.
         """
         if bbox is not None and not _is_box(bbox):
             raise UsageError("E-API-01", "invalid bbox", found=str(bbox), expected="(xmin, ymin, xmax, ymax)")
         if max_quality not in (None, 1, 2, 3, 4):
             raise UsageError("E-API-01", "invalid max_quality", found=repr(max_quality), expected="1, 2, 3 or 4")
+        if max_sigma is not None and not (isinstance(_plain(max_sigma), int | float) and max_sigma > 0.0):
+            raise UsageError("E-API-01", "invalid max_sigma", found=repr(max_sigma), expected="metres above 0")
+
+        def select(table: pa.Table) -> pa.Table:
+            if max_quality is not None:
+                table = table.filter(table["quality"].to_numpy() <= max_quality)
+            return table if max_sigma is None else table.filter(has_sigma(max_sigma, table))
+
         with self._reading("dense" if dense else "fuse", "points"):
-            tables = [
-                table if max_quality is None else table.filter(table["quality"].to_numpy() <= max_quality)
-                for table in open_points(self.folder, dense=dense, alone=True).within(bbox)
-            ]
-            return pa.concat_tables(tables) if tables else POINTS.empty_table()
+            points = open_points(self.folder, dense=dense, alone=True)
+            tables = [*map(select, points.within(bbox))] or [POINTS.empty_table()]
+            return mark_geometry(pa.concat_tables(tables), points.crs)
 
     def table(self, name: str) -> pa.Table:
         """A whole table, such as "frames", "poses" or "depths". `epitransfer schema` explains the columns."""
         writers = {table: stage.name for stage in STAGES.values() for table in stage.outputs if table in TABLES}
+        writers[SCORES.name] = "score"
         if name not in writers:
             raise UsageError("E-SCHEMA-01", f"unknown table {name}", expected=", ".join(writers))
         if name == POINTS.name:
             return self.points()
         with self._reading(writers[name], name) as folder:
-            return read_table(folder.output_path(name), name)
+            path = folder.output_path(name)
+            return read_scores(path) if name == SCORES.name and path.is_dir() else read_table(path, name)
 
     def sparse_depths(self, frame_id: str) -> tuple[Floats, Floats, Floats]:
         """Pixels (n, 2), depths (n,) and sigmas (n,) in metres, of all points that were measured in a photo."""
@@ -255,6 +272,7 @@ class Run:
         cell: float | None = None,
         interval: float | str | None = None,
         max_quality: int | None = None,
+        max_sigma: float | None = None,
         area: Location | None = None,
         base: Location | float | None = None,
         lossless: bool = False,
@@ -263,6 +281,7 @@ class Run:
         with_photos: bool = False,
         max_depth: float | None = None,
         plain: bool = False,
+        pair: str | None = None,
         overwrite: bool = False,
         jobs: int | None = None,
         progress: bool = False,
@@ -276,6 +295,7 @@ class Run:
             cell=cell,
             interval=interval,
             max_quality=max_quality,
+            max_sigma=max_sigma,
             base=base,
             lossless=lossless,
             index=index,
@@ -283,13 +303,14 @@ class Run:
             with_photos=with_photos,
             max_depth=max_depth,
             plain=plain,
+            pair=pair,
         )
         work = partial(
             export_product, self.folder, place, product=file.product, crs=file.crs, cell=file.cell,
             interval=file.interval, max_quality=file.max_quality, overwrite=overwrite, jobs=_jobs(jobs), strict=strict,
             area=None if area is None else _path(area), base=file.base, lossless=file.lossless, index=file.index,
-            classes=file.classes,
-            with_photos=file.with_photos, max_depth=file.max_depth, plain=file.plain,
+            classes=file.classes, max_sigma=file.max_sigma,
+            with_photos=file.with_photos, max_depth=file.max_depth, plain=file.plain, pair=file.pair,
         )  # fmt: skip
         done = call_in_child(work, _listener(progress=progress))
         _warn_of_verdict(done.verdict)

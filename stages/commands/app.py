@@ -12,7 +12,7 @@ import sys
 import tempfile
 from collections.abc import Mapping
 from contextlib import redirect_stdout
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from pathlib import Path
 from typing import Any
 
@@ -57,7 +57,12 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "inspect": ("inspect", "command", "Show what photos, logs, bags, tiles or tables contain."),
     "init": ("init", "command", "Write a workflow and a Makefile for the files in a folder."),
     "configure": ("run", "configure", "Store a workflow in a run folder, without running it."),
-    "status": ("status", "command", "Show which stages are fresh, stale or missing, and why."),
+    "status": (
+        "status",
+        "command",
+        "Show which stages are fresh, stale or missing, and why; or several runs side by side.",
+    ),
+    "clean": ("clean", "command", "Delete what a run has written, and nothing else."),
     "models": ("models", "app", "List, download and verify neural network weights."),
     "grids": ("grids", "command", "Download geoid and datum grids for PROJ."),
     "dji-keys": ("dji_keys", "command", "Get the keys of encrypted DJI flight records."),
@@ -69,9 +74,11 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
 _GROUPS = {
     "Start here": ("inspect", "run"),
     "Use a map": ("status", "export", "volume", "compare", "marks"),
-    "Make, and many flights": ("season", "init", "configure", "collect", "sites"),
+    "Make, and many flights": ("season", "init", "configure", "clean", "collect", "sites"),
     "Set up and look up": ("doctor", "example", "config", "schema", "grids", "models", "dji-keys"),
 }
+# Whether the present command has no option --set.
+_LACKS_SETTINGS = ContextVar("lacks_settings", default=False)
 _HELP = {"help_option_names": ["-h", "--help"]}
 
 
@@ -120,6 +127,7 @@ class _LazyCommand(typer.core.TyperCommand):
             for one in value if isinstance(value, tuple | list) else (value,):
                 if isinstance(one, os.PathLike):
                     refuse_url(one)
+        _LACKS_SETTINGS.set(not any("--set" in parameter.opts for parameter in command.params))
         WORKFLOW_FILE.set(_find_workflow_file(context.params))
         return context
 
@@ -136,6 +144,8 @@ def _find_workflow_file(parameters: Mapping[str, Any]) -> Path | None:
     if workflow := parameters.get("workflow"):
         return Path(workflow)
     run = parameters.get("run") or parameters.get("out")
+    if isinstance(run, tuple | list):
+        run = run[0] if len(run) == 1 else None
     if not run or any(parameters.get(source) for source in ("photos", "bags", "videos")):
         return None
     file = import_quickly("epitransfer.stages.engine.run_folder").RunFolder(Path(run)).source.file
@@ -210,10 +220,8 @@ def run(arguments: list[str]) -> int:
         return copy_context().run(_run_command, arguments)[0]
     with redirect_stdout(io.StringIO()) as printed:
         code, error = copy_context().run(_run_command, arguments)
-    command = next((word for word in arguments if word in COMMANDS), "")
     try:
-        if answer := compose_answer(command, printed.getvalue(), code, error):
-            typer.echo(answer)
+        typer.echo(compose_answer(printed.getvalue(), code, error))
     except OSError as failure:
         return _print_failure(failure)[0]
     return code
@@ -326,10 +334,11 @@ def _print_failure(raised: Exception) -> _Outcome:
     error = raised if isinstance(raised, EpiTransferError) else environment_error(raised)
     if error is None:
         return _print_traceback(), {"code": "E-BUG", "message": repr(raised)}
+    if _LACKS_SETTINGS.get() and "--set " in error.hint and "epitransfer " not in error.hint.rpartition("; ")[2]:
+        error.hint += ". Add settings to: epitransfer run --out RUN"
     hints = " ".join(problem.hint for problem in (error, *error.others))
     show("\n".join([str(error), *list_workflow_lines(hints)]), sys.stderr)
-    fields = ("code", "message", "where", "found", "expected", "hint")
-    return error.exit_code, {name: getattr(error, name) for name in fields}
+    return error.exit_code, error.to_json() | ({"report": error.report} if error.report else {})
 
 
 def _print_traceback() -> int:

@@ -50,7 +50,7 @@ def command(
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")] = False,
     plain: Annotated[
-        bool, typer.Option("--plain", help="A new dataset gets points/ID.parquet, which GDAL and Dask open too.")
+        bool, typer.Option("--plain", help="A new dataset gets points/ID.parquet, not points/ID/points.parquet.")
     ] = False,
     strict: Strict = True,
 ) -> None:

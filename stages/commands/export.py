@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 def command(
-    run: Annotated[Path, typer.Argument(metavar="RUN", help="Run folder, or the folder of a dataset.")],
+    run: Annotated[str, typer.Argument(metavar="RUN", help="Run folder; or a dataset, also as s3://BUCKET/FOLDER.")],
     to: Annotated[str, typer.Option("--to", metavar="FILE", help=describe_formats())],
     crs: Annotated[
         str | None, typer.Option(metavar="EPSG:N", help="CRS of the file; default: that of the run.")
@@ -50,6 +50,9 @@ def command(
     ] = None,
     max_quality: Annotated[
         int | None, typer.Option(metavar="N", help="Use only points of this quality or better: 1 best to 4 worst.")
+    ] = None,
+    max_sigma: Annotated[
+        float | None, typer.Option(metavar="M", help="Write only points whose sigma_z_m is at most this.")
     ] = None,
     area: Annotated[
         Path | None,
@@ -89,8 +92,11 @@ def command(
     flight: Annotated[
         list[str] | None, typer.Option(metavar="ID", help="Of a dataset: only this flight, or this card; repeatable.")
     ] = None,
+    pair: Annotated[
+        str | None, typer.Option(metavar="ID", help="Of --product pair: its pair_id; default: a typical pair.")
+    ] = None,
 ) -> None:
-    """Writes points, rasters, contours, a mesh, volumes, a PDF, a web map, a COLMAP model or the lens.
+    """Writes points, rasters, contours, a mesh, volumes, a PDF, a web map, a COLMAP model, the lens or a pair.
 
     Rasters and contours use the dense points if the run has them. CSV and DXF files have a .prj file with the CRS next
     to them. In CSV, a text that starts with = + - @ gets an apostrophe in front, so that a spreadsheet does not run it.
@@ -99,6 +105,7 @@ def command(
         run, to, product=product, crs=crs, cell=cell, interval=interval, max_quality=max_quality, overwrite=overwrite,
         jobs=choose_jobs(jobs), scheduler=scheduler, strict=strict, area=area, base=base, lossless=lossless,
         index=index, classes=classes, with_photos=with_photos, max_depth=max_depth, plain=plain, flights=flight or (),
+        pair=pair, max_sigma=max_sigma,
     )  # fmt: skip
     remark = warn_of_verdict(done.verdict)
     fields = asdict(done) | result_fields(done.verdict)
@@ -106,7 +113,7 @@ def command(
 
 
 def export_product(
-    run: Path,
+    source: Path | str,
     to: Path | str,
     *,
     product: str | None = None,
@@ -127,25 +134,30 @@ def export_product(
     scheduler: str | None = None,
     strict: bool = True,
     flights: Sequence[str] = (),
+    pair: str | None = None,
+    max_sigma: float | None = None,
 ) -> Export:
     """Writes one file to a path or into object storage, with the options of the command."""
-    from epitransfer.stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
 
     def write(path: Path) -> Export:
         request = check_request(
             run, path, product, crs, cell, interval, max_quality, area=area, base=base, lossless=lossless, index=index,
-            classes=classes, with_photos=with_photos, max_depth=max_depth, plain=plain,
+            classes=classes, with_photos=with_photos, max_depth=max_depth, plain=plain, pair=pair,
+            max_sigma=max_sigma,
         )  # fmt: skip
         if is_dataset:
             from epitransfer.stages.commands.export_dataset import export_dataset  # noqa: PLC0415
 
-            return export_dataset(run, request, flights, overwrite=overwrite, strict=strict)
+            return export_dataset(source, request, flights, overwrite=overwrite, strict=strict)
+        from epitransfer.stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and only for a run
+
         request.check_unit(RunFolder(run).facts.ingest)
         asks_for_unused = request.product is Product.DENSE and "dense" in RunFolder(run).unused_stages
         with open_exporter(run, jobs, scheduler, strict=strict, shows_unused=asks_for_unused) as exporter:
             return exporter.write(request, overwrite=overwrite)
 
-    is_dataset = _is_dataset(run)
+    run = Path(source)
+    is_dataset = "://" in str(source) or _is_dataset(run)
     if flights and not is_dataset:
         raise UsageError("E-EXPORT-11", "invalid --flight", where=str(run), expected="this option only for a dataset")
     if is_dataset or "://" not in str(to):
@@ -213,21 +225,23 @@ def _list_requests(folder: RunFolder, configuration: Configuration) -> list[Expo
         refuse_url(file.to, "give export.folder the URL, and each file only its name")
         to = Path(config.folder if is_local else folder.root / "exports") / file.to.replace("\\", "/")
         # The outline of the site is no pile, and a lens has no place.
-        is_map = find_format(to, file.product).kind not in (FormatKind.VOLUMES, FormatKind.CAMERA)
+        is_map = find_format(to, file.product).kind not in (FormatKind.VOLUMES, FormatKind.CAMERA, FormatKind.PAIR)
         area = file.area or (config.area if is_map else None)
         request = check_request(
             folder.root, to, file.product, file.crs, file.cell, file.interval, file.max_quality,
             area=Path(area) if area else None, base=file.base, lossless=file.lossless, index=file.index,
-            classes=file.classes,
-            with_photos=file.with_photos, max_depth=file.max_depth, plain=file.plain,
+            classes=file.classes, max_sigma=file.max_sigma,
+            with_photos=file.with_photos, max_depth=file.max_depth, plain=file.plain, pair=file.pair,
         )  # fmt: skip
-        needed = {Product.DENSE: "dense", Product.CAMERA: "refine"}.get(request.product, "fuse")
+        needed = {Product.DENSE: "dense", Product.CAMERA: "refine", Product.PAIR: "match"}.get(request.product, "fuse")
         if needed not in configuration.sections and not request.is_model:
             raise UsageError(
                 "E-EXPORT-14", f"{file.to} needs the stage {needed}", hint=f"add a section [{needed}] to the workflow"
             )
         if request.product is Product.CAMERA and configuration.value("refine.mode") != "flight":
-            raise UsageError("E-EXPORT-14", f"{file.to} needs a refined lens", hint="--set refine.mode=flight")
+            raise UsageError(
+                "E-EXPORT-14", f"{file.to} needs a refined lens", hint="epitransfer run --set refine.mode=flight"
+            )
         if any(_uses_name(request, other.to) or _uses_name(other, to) for other in requests):
             raise UsageError("E-EXPORT-14", f"export.files lists {file.to} twice", hint="give each file its own name")
         requests.append(request)

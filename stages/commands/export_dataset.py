@@ -17,10 +17,10 @@ from epitransfer.pipeline.core.geodesy.crs import crs_height_datum
 from epitransfer.pipeline.core.geodesy.vertical_datums import UNCONVERTIBLE
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.core.points.reprojection import convert_points
-from epitransfer.pipeline.core.points.selection import empty_area_error, select_area, select_quality
+from epitransfer.pipeline.core.points.selection import empty_area_error, filter_points
 from epitransfer.pipeline.core.progress import list_first, pluralize, say
 from epitransfer.pipeline.products.exports.cut_verdicts import is_fit, judge_cut, name_flight
-from epitransfer.pipeline.products.exports.files import new_file, refuse_existing
+from epitransfer.pipeline.products.exports.files import new_file, refuse_existing, temporary_folder_beside
 from epitransfer.pipeline.products.exports.flight_dataset import FlightDataset
 from epitransfer.pipeline.products.exports.formats import FormatKind
 from epitransfer.pipeline.products.measuring.areas import place_area
@@ -32,39 +32,53 @@ _Row = Mapping[str, Any]
 
 
 def export_dataset(
-    folder: Path, request: ExportRequest, flights: Sequence[str], *, overwrite: bool, strict: bool
+    location: Path | str, request: ExportRequest, flights: Sequence[str], *, overwrite: bool, strict: bool
 ) -> Export:
     """Opens only the files of the flights that are asked for and touch the area. Without `flights`, all count."""
-    _check_request(folder, request)
+    _check_request(Path(location), request)
     refuse_existing(request.to, overwrite=overwrite)
-    dataset = FlightDataset(OutputFolder(folder))
-    rows = _select_flights(dataset, flights, folder)
+    folder = OutputFolder(location)
+    dataset = FlightDataset(folder)
+    rows = _select_flights(dataset, flights, folder.location)
     area = place_area(request.area, require(dataset.crs), _join_bounds(rows)) if request.area else None
     if area is not None and not (rows := [row for row in rows if area.intersects(_read_footprint(row))]):
         raise empty_area_error("no flight has points there")
 
-    points = PointDataset(folder, files=[folder / row["file"] for row in rows])
-    if len(rows) > 1:
-        # The settings and the datum of one flight are not those of the file.
-        points.label = None
-    points = select_quality(select_area(points, area), request.max_quality)
-    rows = [row for row in rows if folder / row["file"] in points.files]
-    if strict:
-        _refuse_unfit(rows, folder)
-    if crs_height_datum(points.crs) in UNCONVERTIBLE:
-        _refuse_two_zeros(rows, area, folder)
-    judgement = judge_cut(rows)
-    if request.crs:
-        points, messages = convert_points(points, request.crs, None, {})
-        for message in messages:
-            say(message)
-
-    options = {"plain": True} if request.plain else {}
     request.to.parent.mkdir(parents=True, exist_ok=True)
-    with new_file(request.to, points.crs, overwrite=overwrite, export_format=request.format) as path:
-        request.format.write(points, path, verdict=judgement, **options)
+    with temporary_folder_beside(request.to) as scratch:
+        row_by_file = {folder.fetch(row["file"], scratch): row for row in rows}
+        points = PointDataset(scratch, files=list(row_by_file))
+        if len(rows) > 1:
+            # The settings and the datum of one flight are not those of the file.
+            points.label = None
+        points = filter_points(points, area, request.max_quality, request.max_sigma_m)
+        rows = [row_by_file[file] for file in points.files]
+        if strict:
+            _refuse_unfit(rows, folder.location)
+        if crs_height_datum(points.crs) in UNCONVERTIBLE:
+            _refuse_two_zeros(rows, area, folder.location)
+        if request.crs:
+            points = _convert(points, request.crs)
+
+        judgement = judge_cut(rows)
+        options = {"plain": True} if request.plain else {}
+        with new_file(request.to, points.crs, overwrite=overwrite, export_format=request.format) as path:
+            request.format.write(points, path, verdict=judgement, **options)
     summary = f"{points.rows} points of {pluralize(len(rows), 'flight')}: {list_first([*map(name_flight, rows)])}"
     return Export(request.to, Product(rows[0]["product"]), summary, judgement)
+
+
+def _convert(points: PointDataset, crs: str) -> PointDataset:
+    try:
+        converted, messages = convert_points(points, crs, None, {})
+    except MissingInformationError as error:
+        # A dataset has no settings.
+        advice = [part for part in error.hint.split("; or ") if "--set" not in part]
+        error.hint = "; or ".join([*advice, "export the flights from their runs, which can state a geoid or a datum"])
+        raise
+    for message in messages:
+        say(message)
+    return converted
 
 
 def _check_request(folder: Path, request: ExportRequest) -> None:
@@ -74,7 +88,7 @@ def _check_request(folder: Path, request: ExportRequest) -> None:
             expected="a format of points, such as .laz, .gpkg or .csv", hint="export other products from the run",
         )  # fmt: skip
     target, root = request.to.resolve(), folder.resolve()
-    if target.is_relative_to(root / "points") or target == root / "flights.parquet":
+    if target.is_relative_to(root / "points") or target in (root / "flights.parquet", root / "photos.parquet"):
         raise UsageError(
             "E-EXPORT-06", "cannot export into the files of the dataset", where=str(request.to),
             hint=f"--to {root.parent / target.name}",
@@ -82,13 +96,13 @@ def _check_request(folder: Path, request: ExportRequest) -> None:
     request.format.check_installed()
 
 
-def _select_flights(dataset: FlightDataset, wanted: Sequence[str], folder: Path) -> list[_Row]:
+def _select_flights(dataset: FlightDataset, wanted: Sequence[str], location: str) -> list[_Row]:
     """By their ids, or by the names of their cards."""
     rows = list(dataset.rows.values())
     known = {name for row in rows for name in (row["flight_id"], row["name"])}
     if (unknown := [name for name in wanted if name not in known]) or not rows:
         raise UsageError(
-            "E-EXPORT-11", "the dataset has no such flight", where=str(folder), found=list_first(unknown),
+            "E-EXPORT-11", "the dataset has no such flight", where=location, found=list_first(unknown),
             expected=list_first([*map(name_flight, rows)]),
             hint="in a season, the column `dataset` of flights.csv names the dataset of each flight",
         )  # fmt: skip
@@ -107,15 +121,15 @@ def _read_footprint(row: _Row) -> shapely.Geometry:
     return shapely.box(row["xmin"], row["ymin"], row["xmax"], row["ymax"])
 
 
-def _refuse_unfit(rows: Sequence[_Row], folder: Path) -> None:
+def _refuse_unfit(rows: Sequence[_Row], location: str) -> None:
     if unfit := [name_flight(row) for row in rows if not is_fit(row)]:
         raise UnusableMapError(
-            "E-VERDICT-01", "some flights are unfit or out of date; nothing was delivered", where=str(folder),
+            "E-VERDICT-01", "some flights are unfit or out of date; nothing was delivered", where=location,
             found=list_first(unfit), hint=f"choose the others with --flight; or, {WAY_ROUND}",
         )  # fmt: skip
 
 
-def _refuse_two_zeros(rows: Sequence[_Row], area: shapely.Geometry | None, folder: Path) -> None:
+def _refuse_two_zeros(rows: Sequence[_Row], area: shapely.Geometry | None, location: str) -> None:
     """The same ground would lie in the file twice, at heights that no sigma covers."""
     footprints = np.array([*map(_read_footprint, rows)])
     if area is not None:
@@ -124,7 +138,7 @@ def _refuse_two_zeros(rows: Sequence[_Row], area: shapely.Geometry | None, folde
         if first < second:
             raise MissingInformationError(
                 "E-EXPORT-63", "these flights overlap, and each has its own zero of heights, such as its take-off",
-                where=str(folder), found=f"{name_flight(rows[first])} and {name_flight(rows[second])}",
+                where=location, found=f"{name_flight(rows[first])} and {name_flight(rows[second])}",
                 hint=f"cut one at a time, as with --flight {quote(rows[first]['flight_id'])}; or give them one "
                 "datum (refine.control_points, refine.reference), and collect them into a new folder",
             )  # fmt: skip

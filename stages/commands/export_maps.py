@@ -12,7 +12,13 @@ from epitransfer.pipeline.core.geodesy.units import metres_per_unit, unit_symbol
 from epitransfer.pipeline.core.geometry.arrays import Bools
 from epitransfer.pipeline.core.points.class_codes import Classifier, PointClass, leave_unclassified
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
-from epitransfer.pipeline.core.points.selection import describe_points, empty_area_error, select_area, select_quality
+from epitransfer.pipeline.core.points.selection import (
+    describe_points,
+    empty_area_error,
+    filter_points,
+    select_area,
+    select_quality,
+)
 from epitransfer.pipeline.core.progress import pluralize, say
 from epitransfer.pipeline.inputs.radiometry.indices import VARI_COLOURS
 from epitransfer.pipeline.products.classes.footprints import load_footprints
@@ -66,8 +72,12 @@ def select_points(job: ExportJob) -> PointDataset:
     return select_quality(select_area(job.points, job.area), job.request.max_quality)
 
 
+def _filter_points(job: ExportJob) -> PointDataset:
+    return filter_points(job.points, job.area, job.request.max_quality, job.request.max_sigma_m)
+
+
 def _export_points(job: ExportJob) -> str:
-    points, run, wanted = select_points(job), job.run, job.request.classes
+    points, run, wanted = _filter_points(job), job.run, job.request.classes
     if not points.is_dense and has_dense_points(run.root):
         say("note: writing the sparse points; for the dense ones, add --product dense")
     classify: Classifier = leave_unclassified
@@ -92,7 +102,8 @@ def _export_points(job: ExportJob) -> str:
 
 
 def _export_ground_points(job: ExportJob) -> str:
-    points, classes = select_points(job), job.open_classes()
+    points = _filter_points(job)
+    classes = job.open_classes()
     _warn_of_little_ground(classes.open_terrain().measured_share)
     classify = make_classifier(classes, job.points)
     if not (ground := select_classes(points, classify, [PointClass.GROUND])).rows:

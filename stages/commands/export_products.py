@@ -43,7 +43,7 @@ from epitransfer.pipeline.quality.verdict import Judgement, verdict_fields
 from epitransfer.stages.commands.export_job import ExportJob
 from epitransfer.stages.commands.export_maps import export_map
 from epitransfer.stages.commands.export_needs import MOSAICS, find_stage, list_needed_products
-from epitransfer.stages.commands.export_report import export_pdf, list_report_sources
+from epitransfer.stages.commands.export_report import export_pdf, list_report_sources, open_finished_stages
 from epitransfer.stages.commands.export_requests import Export, ExportRequest
 from epitransfer.stages.commands.run_volumes import measure_run, warn_of_outlines
 from epitransfer.stages.engine.delivery import Clearance, judge_delivery
@@ -136,9 +136,9 @@ class Exporter:
         return self._clearances[surface]
 
     def _clear(self, request: ExportRequest) -> Judgement | None:
-        """What a file states of its map; raises the refusal. The report of a map is never refused."""
+        """What a file states of its map; raises the refusal. What shows why a map is unfit is never refused."""
         clearance = self.judge(find_surface_cut(request.product, request.cell_m, request.max_quality))
-        return clearance.judgement if request.product is Product.REPORT else clearance.require()
+        return clearance.judgement if request.product in (Product.REPORT, Product.PAIR) else clearance.require()
 
     def _trace(self, request: ExportRequest, same_crs: Collection[Path] = (), *, renews: bool) -> Provenance:
         key = _digest_file(self._folder, request)
@@ -221,7 +221,7 @@ class Exporter:
 
     def _open_map(self, request: ExportRequest) -> tuple[PointDataset, shapely.Geometry | None] | None:
         """All points in the CRS of a request, and its area; None for a file that opens what it needs by itself."""
-        if request.is_model or request.product in (Product.CAMERA, Product.VOLUMES, Product.DEPTHS):
+        if request.is_model or request.product in (Product.CAMERA, Product.VOLUMES, Product.DEPTHS, Product.PAIR):
             return None
         request.format.check_installed()
         dense = {Product.POINTS: False, Product.DENSE: True}.get(request.product)
@@ -245,7 +245,12 @@ class Exporter:
                 job = ExportJob(self._folder, request, overwrite, provenance, verdict, *opened, products, work)
                 summary = self._write_map(job)
             else:
-                others = {Product.CAMERA: self._camera, Product.VOLUMES: self._volumes, Product.DEPTHS: self._depths}
+                others = {
+                    Product.CAMERA: self._camera,
+                    Product.VOLUMES: self._volumes,
+                    Product.DEPTHS: self._depths,
+                    Product.PAIR: self._pair,
+                }
                 summary = others.get(request.product, self._model)(request, provenance, verdict, overwrite=overwrite)
         summary = label_lengths(summary, has_unit=self._folder.facts.ingest.has_unit)
         seconds = time.perf_counter() - began
@@ -358,6 +363,20 @@ class Exporter:
         focal = f"focal length {lens.camera.fx:.1f} ± {lens.sigmas.focal * lens.camera.fx:.1f} px"
         doubt = "" if lens.is_determined else ", not determined by this flight"
         return f"lens of {lens.camera_id} from {pluralize(lens.photos, 'photo')}; {focal}{doubt}"
+
+    def _pair(
+        self, request: ExportRequest, provenance: Provenance, verdict: Judgement | None, *, overwrite: bool
+    ) -> str:
+        run = open_finished_stages(self._folder)
+        if "matches" not in run.paths:
+            raise InputError(
+                "E-EXPORT-62", "the run has no matches that fit its pairs", where=str(self._run),
+                hint=f"epitransfer run --out {quote(self._run)} --to match",
+            )  # fmt: skip
+        with new_file(
+            request.to, None, overwrite=overwrite, export_format=request.format, provenance=provenance
+        ) as path:
+            return str(request.format.write(run, request.pair, path, verdict=verdict))
 
     def _points_fit_poses(self) -> bool:
         records = self._folder.manifest.get("stages", {})

@@ -25,7 +25,7 @@ from epitransfer.pipeline.products.report.run_data import RunData
 from epitransfer.pipeline.products.report.settings import ReportConfig
 from epitransfer.stages.commands.export_job import ExportJob
 from epitransfer.stages.commands.run_volumes import measure_run, warn_of_outlines
-from epitransfer.stages.engine.lineage import find_outdated
+from epitransfer.stages.engine.lineage import find_outdated, list_finished_stages
 from epitransfer.stages.engine.registry import STAGES
 from epitransfer.stages.engine.results import check_same_results, check_unchanged
 from epitransfer.stages.engine.run_folder import RunFolder
@@ -71,6 +71,13 @@ def export_pdf(job: ExportJob) -> str:
     measured = sum(isinstance(one, Volume) for one in options.volumes)
     volumes = f", with {pluralize(measured, 'volume')}" if measured else ""
     return f"report of {pluralize(pages, 'page')}{volumes}; {printed.overview.gaps}".rstrip(".; ")
+
+
+def open_finished_stages(folder: RunFolder) -> RunData:
+    """The tables up to the depths, as far as they are there and fit each other."""
+    records = {name: folder.manifest["stages"][name] for name in list_finished_stages(folder) if name != "fuse"}
+    paths = {name: folder.output_path(name) for record in records.values() for name in record["outputs"]}
+    return RunData({name: path for name, path in paths.items() if path.exists()}, records)
 
 
 def load_shown_run(job: ExportJob) -> tuple[RunData, PdfOptions]:

@@ -24,7 +24,8 @@ from epitransfer.pipeline.products.exports.formats import ExportFormat, FormatKi
 from epitransfer.pipeline.quality.verdict import Judgement
 from epitransfer.stages.engine.run_folder import output_name
 
-_WITHOUT_UNIT = (Product.POINTS, Product.DENSE, Product.MESH, Product.CAMERA, Product.REPORT)
+NO_MAPS = (Product.CAMERA, Product.REPORT, Product.PAIR)
+_WITHOUT_UNIT = (Product.POINTS, Product.DENSE, Product.MESH, *NO_MAPS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +46,8 @@ class ExportRequest:
     with_photos: bool = False  # of a web map
     max_depth_m: float | None = None  # of depth maps
     plain: bool = False  # a LAS or LAZ file without extra bytes
+    pair: str | None = None  # its id; None for a typical one
+    max_sigma_m: float | None = None  # of the heights of the points to write
 
     @property
     def format(self) -> ExportFormat:
@@ -67,6 +70,8 @@ class ExportRequest:
             check_unit(facts, f"the export of the {self.product}", self.to)
         if self.classes:
             check_unit(facts, "--classes", self.to)
+        if self.max_sigma_m:
+            check_unit(facts, "--max-sigma", self.to)
         if self.crs and self.crs.strip().lower() not in ("auto", "local"):
             check_unit(facts, "--crs", self.to)
 
@@ -98,6 +103,8 @@ def check_request(
     with_photos: bool = False,
     max_depth: float | None = None,
     plain: bool = False,
+    pair: str | None = None,
+    max_sigma: float | None = None,
 ) -> ExportRequest:
     """The request with these options; raises a UsageError if one is invalid or has no meaning for the product."""
     check_destination(run, to)
@@ -113,9 +120,9 @@ def check_request(
         to, chosen, crs, cell_m, levels, max_quality, area, parse_base(base) if is_volumes else None, lossless,
         Index(index if index in list(Index) else Index.NDVI) if chosen is Product.INDEX or is_site else None,
         () if classes is None else parse_classes(classes),
-        with_photos=with_photos, max_depth_m=max_depth, plain=plain,
+        with_photos=with_photos, max_depth_m=max_depth, plain=plain, pair=pair, max_sigma_m=max_sigma,
     )  # fmt: skip
-    contours, is_map = request.product is Product.CONTOURS, request.product not in (Product.CAMERA, Product.REPORT)
+    contours, is_map = request.product is Product.CONTOURS, request.product not in NO_MAPS
     is_tiles = request.format.kind is FormatKind.TILES
     has_cells = request.is_raster or contours or is_tiles or is_site or chosen in (Product.MESH, Product.SEAMLINES)
     is_photo = chosen is Product.ORTHOPHOTO and to.suffix.lower() in (".tif", ".tiff")
@@ -133,6 +140,8 @@ def check_request(
         ("--interval", interval, contours or is_site, "this option only with --product contours"),
         ("--max-quality", max_quality, max_quality in range(1, 5), "1 (only the best points) to 4 (all)"),
         ("--max-quality", max_quality, is_map, f"this option only for a map, not for the {request.product}"),
+        ("--max-sigma", max_sigma, (max_sigma or 0.0) > 0.0, "metres above 0"),
+        ("--max-sigma", max_sigma, request.format.kind is FormatKind.POINTS, "this option only for a format of points"),
         ("--crs", crs, is_map, f"this option only for a map, not for the {request.product}"),
         ("--crs", crs, not isinstance(request.base, Path), "no CRS with a GeoTIFF as base: that of the file is used"),
         ("--area", area or "none", area or not is_volumes, "a file with an outline around each pile"),
@@ -149,6 +158,8 @@ def check_request(
             request.format.can_be_plain,
             "this option only for a .las or .laz file, not for COPC",
         ),
+        ("--pair", pair, chosen is Product.PAIR, "this option only with --product pair"),
+        ("--area", area, chosen is not Product.PAIR, "no area for a pair: it shows whole photos"),
         ("--with-photos", with_photos or None, is_site, "this option only with --product webmap"),
     )
     for option, value, valid, expected in checks:

@@ -35,7 +35,7 @@ from epitransfer.pipeline.inputs.readers.log_formats import HEAD_BYTES, is_known
 from epitransfer.pipeline.inputs.readers.logs import dji_csv, dji_record
 from epitransfer.pipeline.inputs.readers.photos.calibration_files import parse_kalibr_cameras
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import read_calibration
-from epitransfer.pipeline.inputs.readers.photos.photo_records import read_photo
+from epitransfer.pipeline.inputs.readers.photos.photo_records import glance_at_photo
 from epitransfer.pipeline.inputs.readers.side_files import DRAWING_SUFFIXES, describe_calibration
 from epitransfer.pipeline.inputs.readers.text.control_points import load_control_points
 from epitransfer.pipeline.inputs.readers.text.outlines import read_outlines
@@ -223,7 +223,7 @@ def _find_copies(folder: Path, photos: Sequence[Path]) -> list[Path]:
     # Of equal folders, that of the card.
     for path in sorted(sizes, key=lambda one: (-of_folder[one.parent], "DCIM" not in one.parts, len(str(one)), one)):
         if len(of_folder) > 1 and max(by_name[path.stem.lower()], by_size[sizes[path]]) > 1:
-            photo = read_photo(str(folder / path))
+            photo = glance_at_photo(str(folder / path))
             keys = [photo.sha256, photo.time and (path.stem.lower(), photo.model, photo.time, photo.band)]
             if {originals.setdefault(key, path).parent for key in keys if key} - {path.parent}:
                 copies.append(path)

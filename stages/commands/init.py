@@ -27,7 +27,9 @@ from epitransfer.pipeline.inputs.readers.files import (
 from epitransfer.stages.commands.folder_inputs import SECTION_OF_INPUT, SINGLE_INPUTS, find_flight_inputs, find_inputs
 from epitransfer.stages.engine.workflow import resolve_workflow
 
-_WORKFLOW, _MAKEFILE = "flight.toml", "Makefile"
+_WORKFLOW, _MAKEFILE, _IGNORED = "flight.toml", "Makefile", ".gitignore"
+_RESULTS_OF_FLIGHT = ("/run/",)
+_RESULTS_OF_SEASON = ("/runs/", "/deliveries/", "/dataset/", "/dataset-*/", "/flights.csv")
 _SUFFIXES = {"photos": IMAGE_SUFFIXES, "lidar": (*TILE_SUFFIXES, *RASTER_SUFFIXES)}
 _ACCEPT = """
 # What a delivery needs. A map that fails gets its report but no files, and `make` fails.
@@ -44,11 +46,13 @@ _MOUNT = """\
 
 
 def command(folder: Annotated[Path, typer.Argument(help="Folder with the files of one flight.")] = Path()) -> None:
-    """Writes those of the two files that are missing. A folder with `cards/` gets the Makefile of a season.
+    """Writes a workflow, a Makefile and a .gitignore, where they are missing.
 
-    A workflow stays as it is; the lines for inputs that it does not name are printed.
+    A folder with `cards/` gets the Makefile of a season. A workflow stays as it is; the lines for inputs that it does
+    not name are printed.
     """
-    if (folder / "cards").is_dir():
+    is_season = (folder / "cards").is_dir()
+    if is_season:
         _write_if_missing(
             folder / _MAKEFILE, (resources.files("epitransfer.workflows") / "season.mk").read_text("utf-8")
         )
@@ -61,6 +65,8 @@ def command(folder: Annotated[Path, typer.Argument(help="Folder with the files o
         else:
             _write_if_missing(workflow, "\n".join(_compose_workflow(_find_inputs(folder))) + "\n")
         _write_if_missing(folder / _MAKEFILE, (resources.files(__package__) / "flight.mk").read_text("utf-8"))
+    results = _RESULTS_OF_SEASON if is_season else _RESULTS_OF_FLIGHT
+    _write_if_missing(folder / _IGNORED, "\n".join(["# What `make` writes.", *results, ""]))
     typer.echo(f"Next: make -C {quote(folder)}")
 
 

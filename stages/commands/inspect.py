@@ -30,9 +30,10 @@ def command(
     # Slow to import, and `--help` does not need it.
     from epitransfer.pipeline.ingest.inspection import advise, describe  # noqa: PLC0415
     from epitransfer.pipeline.inputs.readers.log_formats import read_log  # noqa: PLC0415
-    from epitransfer.pipeline.inputs.readers.photos.photo_records import read_photo  # noqa: PLC0415
+    from epitransfer.pipeline.inputs.readers.photos.photo_records import glance_at_photo  # noqa: PLC0415
 
-    read, reader = cache(read_photo), cache(read_log)
+    read = cache(glance_at_photo)
+    reader = cache(read_log)
     found = []
     for name in source:
         others = [other for other in source if other != name]

@@ -97,9 +97,9 @@ def fetch(
             model = fetch_model(name, to)
             typer.echo(f"{model}: downloaded")
             if to or name not in BASELINES:
-                typer.echo(f"check its licence, and use it with: --set {MODELS_KEY}={model}", err=True)
+                typer.echo(f"check its licence, and use it with: epitransfer run --set {MODELS_KEY}={model}", err=True)
     if wanted and folder.resolve() not in {place.path.resolve() for place in weights_locations()}:
-        typer.echo(f"this folder is not searched by default; use it with: --set {CONFIG_KEY}={folder}", err=True)
+        typer.echo(f"this folder is not searched by default: epitransfer run --set {CONFIG_KEY}={folder}", err=True)
 
 
 def _find_downloadable(name: str) -> KnownWeights:
@@ -113,7 +113,7 @@ def _find_downloadable(name: str) -> KnownWeights:
             "E-WEIGHTS-10",
             f"{name} must be downloaded by hand",
             found=f"it comes from {named[0].source}",
-            hint=f"copy the file to {cache_folder()}, or set its folder: --set {CONFIG_KEY}=FOLDER",
+            hint=f"copy the file to {cache_folder()}, or set its folder: epitransfer run --set {CONFIG_KEY}=FOLDER",
         )
     return found[0]
 

@@ -11,12 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from epitransfer.pipeline.core.errors import UsageError
 from epitransfer.stages.commands.json_output import format_json
-
-# Programs use these to try an input file, and take any answer for its result. So a bad file gets none, and a wrong
-# setting gets one without items.
-_ANSWER_IS_RESULT = ("inspect", "ingest", "refine", "volume")
 
 
 class _Pipe(io.FileIO):
@@ -57,16 +52,12 @@ def _protect(stream: Any) -> Any:
     return io.TextIOWrapper(pipe, stream.encoding, stream.errors, line_buffering=True)
 
 
-def compose_answer(command: str, printed: str, exit_code: int, error: Mapping[str, str] | None) -> str:
+def compose_answer(printed: str, exit_code: int, error: Mapping[str, str] | None) -> str:
     """The object that a command has printed, or else its lines; after a failure, also the error and the exit code."""
     answer: dict[str, Any] = {"lines": printed.splitlines()} if printed else {}
     if printed.startswith("{"):
         with suppress(ValueError):
             answer = json.loads(printed)
-    if error and not printed and command in _ANSWER_IS_RESULT:
-        if exit_code != UsageError.exit_code:
-            return ""
-        answer["items"] = None
     if error:
         answer |= {"error": error, "exit_code": exit_code}
     return format_json(answer)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -16,6 +16,7 @@ import typer
 from epitransfer.pipeline.core.errors import EpiTransferError, UnusableMapError, UsageError, quote
 from epitransfer.pipeline.core.files.layout import PRODUCTS
 from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.core.stop import RunStop
 from epitransfer.pipeline.core.terminal import BRIEF_PIPES, VERBOSE, is_brief, show
 from epitransfer.pipeline.core.workers.machine import choose_jobs
 from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
@@ -38,6 +39,7 @@ from epitransfer.stages.engine.delivery import Clearance, judge_delivery, judge_
 from epitransfer.stages.engine.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES, list_judged_stages
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.workflow import (
+    REPORTED_ERRORS,
     check_sections,
     resolve_settings,
     resolve_workflow,
@@ -197,17 +199,34 @@ def run_workflow(
     requests = check_exports(folder, configuration) if has_exports else []
     preflight = partial(check_export_crs, requests, configuration) if has_exports else None
     done: dict[Path, Export] = {}
-    records = run_stages(
-        folder, configuration, names, jobs=jobs, scheduler=scheduler, forced=first, preflight=preflight,
-        products=[one.product for one in requests], offered_jobs=offered_jobs,
-        add_exports=partial(add_exports, requests, done, strict=strict) if requests else None,
-    )  # fmt: skip
+    with _reporting_stop(folder, configuration):
+        records = run_stages(
+            folder, configuration, names, jobs=jobs, scheduler=scheduler, forced=first, preflight=preflight,
+            products=[one.product for one in requests], offered_jobs=offered_jobs,
+            add_exports=partial(add_exports, requests, done, strict=strict) if requests else None,
+        )  # fmt: skip
     clearance = _judge_stages(folder, configuration, records, strict=strict, has_exports=bool(requests))
     if isinstance(clearance.refusal, UnusableMapError) and last is None and "report" not in records:
         # Its own error must not hide why the map is refused.
         with suppress(EpiTransferError):
             records |= write_report(folder, configuration, jobs)
     return RunResult(records, [done[one.to] for one in requests if one.to in done], clearance)
+
+
+@contextmanager
+def _reporting_stop(folder: RunFolder, configuration: Configuration) -> Iterator[None]:
+    """Writes the report of a run that has read its inputs and then stopped, and names it in the error."""
+    try:
+        yield
+    except REPORTED_ERRORS as error:
+        stop = folder.stop
+        is_read = stop and (stop.stage != "ingest" or folder.find_unfinished("ingest", "timeline"))
+        if stop and is_read and stop == RunStop.of(stop.stage, error):
+            # Its own error must not hide that of the run.
+            with suppress(EpiTransferError, OSError):
+                write_report(folder, configuration, jobs=1)
+                error.report = str(folder.output_path("report") / "index.html")
+        raise
 
 
 def _judge_stages(

@@ -28,7 +28,9 @@ from epitransfer.pipeline.core.geodesy.enu import is_engineering
 from epitransfer.pipeline.core.geodesy.units import horizontal_part, metres_per_unit
 from epitransfer.pipeline.core.geodesy.vertical_datums import TAKEOFF, UNCONVERTIBLE, UNKNOWN
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
+from epitransfer.pipeline.core.points.reprojection import points_transform
 from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.products.exports.dataset_photos import tabulate_photos
 from epitransfer.pipeline.products.exports.flight_dataset import (
     FlightDataset,
     find_first_time_ns,
@@ -37,8 +39,15 @@ from epitransfer.pipeline.products.exports.flight_dataset import (
 )
 from epitransfer.pipeline.quality.assessment import assess
 from epitransfer.pipeline.quality.verdict import Judgement, verdict_fields
+from epitransfer.schemas.photos import PHOTOS
 from epitransfer.stages.engine.delivery import judge_delivery
-from epitransfer.stages.engine.results import check_same_results, convert_run_points, digest_results, open_points
+from epitransfer.stages.engine.results import (
+    check_same_results,
+    convert_run_points,
+    digest_results,
+    open_points,
+    read_geoid,
+)
 from epitransfer.stages.engine.run_folder import RunFolder
 
 # UTM stays below this in the zones beside its own, except near the equator.
@@ -95,8 +104,10 @@ class RunPoints:
         return digest_json([digest_results(folder), verdict_fields(self.judgement), assess(folder.facts).to_json()])
 
     def is_current_in(self, dataset: FlightDataset) -> bool:
-        """Whether a dataset has these very points, with the name of their card."""
-        return dataset.has(self.flight_id, self.key) and self.card in (None, dataset.rows[self.flight_id]["name"])
+        """Whether a dataset has these very points, with their photos and the name of their card."""
+        if not (dataset.photos.has(self.flight_id, self.key) and dataset.has(self.flight_id, self.key)):
+            return False
+        return self.card in (None, dataset.rows[self.flight_id]["name"])
 
 
 def open_run_points(run: Path, *, dense: bool, strict: bool, card: str | None = None) -> RunPoints:
@@ -127,7 +138,21 @@ def add_flight(dataset: FlightDataset, flight: RunPoints, points: PointDataset) 
     held = dataset.rows.get(flight.flight_id)
     name = flight.card or (held and held["name"])
     dataset.add(points, flight.key, flight.judgement, assess(folder.facts), flight.photos, name or None)
+    try:
+        dataset.photos.add(flight.flight_id, flight.key, _tabulate_photos(flight, points))
+    except MissingInformationError as error:
+        say(f"warning: the photos of {flight.flight_id} are left out: {error.message}. To add them: {error.hint}")
     return f"{'replaced' if held else 'added'}, {points.rows} points"
+
+
+def _tabulate_photos(flight: RunPoints, points: PointDataset) -> pa.Table:
+    """In the CRS of `points`; no rows if the run was cut down to its points."""
+    try:
+        frames, poses = (read_table(flight.folder.output_path(name), name) for name in ("frames", "poses"))
+    except InputError:
+        return PHOTOS.empty_table()
+    transform = points_transform(points, read_geoid(flight.folder), flight.folder.facts)
+    return tabulate_photos(flight.flight_id, frames, poses, transform)
 
 
 def _convert(flight: RunPoints, crs: CRS | str | None) -> PointDataset:

@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 from epitransfer.pipeline.core.errors import UsageError
-from epitransfer.pipeline.core.export_settings import GroundBase, VolumeBase
+from epitransfer.pipeline.core.export_settings import VolumeBase
 from epitransfer.pipeline.core.lengths import check_unit
 from epitransfer.pipeline.core.progress import ProgressReporter, run_counted, say
 from epitransfer.stages.engine.results import check_same_results, check_unchanged, open_points
@@ -38,7 +38,7 @@ class RunVolumes:
 def measure_run(
     run: Path,
     area: Path,
-    base: VolumeBase = GroundBase.PLANE,
+    base: VolumeBase | None = None,
     crs: str | None = None,
     max_quality: int | None = None,
     points: PointDataset | None = None,
@@ -66,9 +66,14 @@ def measure_run(
     areas, unplaced = place_outlines(outlines, points.crs, points.bounds)
     if only is not None:
         areas, unplaced, unread = list(only), [], []
+    if crs and base is None and (levelled := [one.name for one in areas if isinstance(one.base, float)]):
+        raise UsageError(
+            "E-VOLUME-03", "a base is a height of the run, which another CRS may change", where=str(area),
+            found=levelled[0], hint="leave out --crs, or give --base",
+        )  # fmt: skip
     with TemporaryDirectory() as scratch:
         counter, work = Path(scratch) / "done", Work(None, ProgressReporter(), Path(scratch))
-        surface = open_surface(folder, whole, work, max_quality) if points.is_dense and areas else None
+        surface = open_surface(folder, whole, work, max_quality) if areas else None
         measure = partial(measure_each, points, scale=scale, base=base, surface=surface)
         with ProgressReporter().progress("volume", "outlines", len(areas), counter):
             found, uncovered = run_counted(counter, measure, areas)

@@ -9,12 +9,16 @@ from typing import Annotated, Any
 import typer
 
 from epitransfer.pipeline.core.errors import UsageError
-from epitransfer.schemas import TABLES, TableSchema
+from epitransfer.schemas import SCORES, TABLES, TableSchema
 from epitransfer.schemas.curves import CURVES
 from epitransfer.schemas.flights import FLIGHTS
+from epitransfer.schemas.photos import PHOTOS
 from epitransfer.stages.commands.json_output import format_json
 
 AsJson = Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")]
+
+# In the others, no single photo or pair can fail.
+_STAGES_WITH_FAILURES = ("ingest", "match", "dense")
 
 
 def schema(
@@ -22,11 +26,12 @@ def schema(
     as_json: AsJson = False,
 ) -> None:
     """Shows type, unit, frame and meaning of every column."""
-    known = {**TABLES, CURVES.name: CURVES, FLIGHTS.name: FLIGHTS}
+    of_runs = {**TABLES, SCORES.name: SCORES}
+    known = {**of_runs, CURVES.name: CURVES, FLIGHTS.name: FLIGHTS, PHOTOS.name: PHOTOS}
     table = table and table.lower()
     if table is not None and table not in known:
-        raise UsageError("E-SCHEMA-01", f"unknown table {table}", expected=", ".join(TABLES))
-    chosen = [known[table]] if table else list(TABLES.values())
+        raise UsageError("E-SCHEMA-01", f"unknown table {table}", expected=", ".join(known))
+    chosen = [known[table]] if table else list(of_runs.values())
     if as_json:
         typer.echo(format_json({schema.name: _schema_as_dict(schema) for schema in chosen}))
         return
@@ -75,7 +80,12 @@ def config(
         return
     for name, settings in found.items():
         typer.echo(f"[{name}]")
-        for key, entry in settings.items():
+        for key, entry in select_acting(name, settings).items():
             default = "" if entry["default"] is None else f" = {json.dumps(entry['default'])}"
             typer.echo(f"  {key}{default}\n      {entry['meaning']}")
         typer.echo("")
+
+
+def select_acting(stage: str, settings: dict[str, Any]) -> dict[str, Any]:
+    """Without the one that all stages accept, where it does nothing."""
+    return {key: one for key, one in settings.items() if key != "max_failed_share" or stage in _STAGES_WITH_FAILURES}

@@ -38,7 +38,7 @@ def command(
         str | None, typer.Option(metavar="EPSG:N", help="Of a new dataset; default: that of most flights with a datum.")
     ] = None,
     plain: Annotated[
-        bool, typer.Option("--plain", help="A new dataset gets points/ID.parquet, which GDAL and Dask open too.")
+        bool, typer.Option("--plain", help="A new dataset gets points/ID.parquet, not points/ID/points.parquet.")
     ] = False,
     strict: Strict = True,
     # Makefiles pass on the options of `run`.

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from epitransfer.pipeline.core.errors import OutOfDateError
+from epitransfer.pipeline.core.errors import OutOfDateError, UsageError
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.terminal import is_brief, show
 from epitransfer.pipeline.core.versions import installed_versions, list_used_libraries
@@ -19,12 +19,13 @@ from epitransfer.pipeline.quality.assessment import assess
 from epitransfer.pipeline.quality.verdict import gap_fields, result_fields
 from epitransfer.stages.commands.export import list_due_exports
 from epitransfer.stages.commands.json_output import format_json
+from epitransfer.stages.commands.run_table import compare_runs, format_runs
 from epitransfer.stages.commands.summary import suggest_next, summarize_run
-from epitransfer.stages.engine.archived_runs import describe_earlier_points
+from epitransfer.stages.engine.advice.archived_runs import describe_earlier_points
+from epitransfer.stages.engine.advice.rerun_advice import RerunAdvice
 from epitransfer.stages.engine.config import Configuration
 from epitransfer.stages.engine.delivery import find_acceptance, judge_delivery
 from epitransfer.stages.engine.registry import STAGES
-from epitransfer.stages.engine.rerun_advice import RerunAdvice
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.workflow import (
     find_failures,
@@ -36,7 +37,7 @@ from epitransfer.stages.engine.workflow import (
 
 
 def command(
-    run: Annotated[Path, typer.Argument(help="Run folder.")],
+    run: Annotated[list[Path], typer.Argument(metavar="RUN...", help="Run folder; several are shown side by side.")],
     as_json: Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")] = False,
     check: Annotated[
         bool,
@@ -52,7 +53,13 @@ def command(
     ] = False,
 ) -> None:
     """Checks whether inputs or settings changed since each stage ran, and what an earlier version got wrong."""
-    folder = RunFolder(run)
+    if len(run) > 1:
+        if check or workflow or libraries:
+            raise UsageError("E-RUN-20", "--check, --workflow and --libraries take one run", found=f"{len(run)} runs")
+        compared = compare_runs(run)
+        typer.echo(format_json({"runs": compared}) if as_json else "\n".join(format_runs(compared)))
+        return
+    folder = RunFolder(run[0])
     configuration = resolve_workflow(workflow) if workflow else stored_configuration(folder)
     if libraries:
         for name, version in list_used_libraries(folder.manifest).items():
@@ -63,7 +70,7 @@ def command(
         for name, state in stage_states(folder, configuration).items()
         if name in configuration.sections or not check
     }
-    if workflow and json.loads(json.dumps(configuration.overrides, default=str)) != folder.workflow:
+    if workflow and folder.manifest and json.loads(json.dumps(configuration.overrides, default=str)) != folder.workflow:
         rows["workflow"] = _row("stale", f"the run has other settings than {workflow}")
     if check:
         _check(folder, configuration, rows, as_json=as_json)

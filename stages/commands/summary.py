@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 from collections.abc import Collection, Sequence
@@ -12,13 +11,11 @@ from epitransfer.pipeline.core.errors import quote
 from epitransfer.pipeline.core.lengths import label_lengths
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.terminal import VERBOSE
-from epitransfer.pipeline.core.workflow_hints import WORKFLOW_FILE, format_workflow_line, format_workflow_paths
+from epitransfer.pipeline.core.workflow_hints import WORKFLOW_FILE
 from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy_in_lines
 from epitransfer.pipeline.quality.acceptance import Acceptance
-from epitransfer.pipeline.quality.assessment import would_gain_by_tie
 from epitransfer.stages.engine.delivery import judge_delivery
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.workflow import stored_sections
 
 
 def summarize_run(folder: RunFolder, footer: Sequence[str] = (), acceptance: Acceptance | None = None) -> str:
@@ -42,9 +39,7 @@ def suggest_next(folder: RunFolder, stages: Collection[str], *, has_exports: boo
     lines = [f"The {'sparse ' * ('dense' in stages)}points are in {_shorten(folder.output_path('points'))}"]
     if "report" in stages:
         lines.append(f"Open {_shorten(folder.output_path('report') / 'index.html')}")
-    if "score" in stages and would_gain_by_tie(folder.facts):
-        lines += _suggest_tie(folder).splitlines()
-    elif "report" not in stages:
+    if "report" not in stages:
         lines.append(f"For the report: {_suggest_report(folder)}")
     elif not has_exports and _is_fit(folder):
         product = " --product dense" if "dense" in stages else ""
@@ -61,23 +56,6 @@ def _suggest_report(folder: RunFolder) -> str:
     if file and "report" not in folder.workflow:
         return f"add [report] to {file.name}"
     return f"epitransfer report {quote(_shorten(folder.root))}"
-
-
-def _suggest_tie(folder: RunFolder) -> str:
-    """The command, or the lines of the workflow file, that make the tiles of the score the reference."""
-    score = stored_sections(folder)["score"]
-    tiles = [score["lidar"]] if isinstance(score["lidar"], str) else score["lidar"]
-    if file := WORKFLOW_FILE.get():
-        lines = [format_workflow_line(file, "refine", "reference", format_workflow_paths(file, tiles))]
-        for key, value in score.items():
-            if key.startswith("lidar_"):
-                lines.append(format_workflow_line(file, "refine", key.replace("lidar", "reference"), json.dumps(value)))
-        return "\n  ".join(["To put the map on the LiDAR:", *lines])
-    tiles = [*map(_shorten, tiles)]
-    option = (
-        f"--set {quote(f'refine.reference={json.dumps(tiles)}')}" if tiles[1:] else f"--reference {quote(tiles[0])}"
-    )
-    return f"To put the map on the LiDAR: epitransfer run --out {quote(_shorten(folder.root))} {option}"
 
 
 def _shorten(path: Path | str) -> str:

@@ -35,8 +35,9 @@ def command(
         typer.Option(
             "--base",
             metavar="BASE",
-            help="plane: through the ground around the outline (default). outline: spanned between its corners. "
-            "lowest: level with its lowest place. Or a height of the map, or a raster of heights.",
+            help="Default: that of each outline, or plane: through the ground around it. "
+            "outline: spanned between its corners. lowest: level with its lowest place. "
+            "Or a height of the map, or a raster of heights.",
         ),
     ] = None,
     to: Annotated[Path | None, typer.Option(metavar="FILE", help="Also write them to a .csv or .gpkg file.")] = None,

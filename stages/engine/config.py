@@ -384,6 +384,7 @@ def _expected_value(kind: str, message: str, model: type[BaseModel], where: tupl
     inside = _nested_keys(model.model_fields[str(where[0])])
     if kind == "model_type":
         return f"a table: {{ {', '.join(f'{key} = ...' for key in inside)} }}"
-    expected = "more numbers in the list" if kind == "missing" else message.removeprefix("Value error, ")
+    own_words = {"missing": "more numbers in the list", "tuple_type": "a list in square brackets, such as [8, 16]"}
+    expected = own_words.get(kind, message.removeprefix("Value error, "))
     keys = [str(part) for part in where[1:] if str(part) in inside]
     return f"{keys[0]}: {expected}" if keys else expected

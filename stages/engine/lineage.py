@@ -21,6 +21,7 @@ from epitransfer.stages.engine.stage import Stage
 
 FOR_LATER_STAGES = frozenset({"ingest.crs", "ingest.flight_id"})
 """Settings that count in the keys of the stages that declare them, not in that of their section."""
+_TOWARDS_POINTS = ("ingest", "pair", "match", "refine", "depth", "fuse")
 
 
 def find_outdated(stage: Stage, folder: RunFolder, configuration: Configuration) -> dict[str, list[str]]:
@@ -41,6 +42,18 @@ def find_outdated(stage: Stage, folder: RunFolder, configuration: Configuration)
         if changed:
             found[name] = list(dict.fromkeys(changed))
     return found
+
+
+def list_finished_stages(folder: RunFolder) -> list[str]:
+    """Those from `ingest` towards `fuse` whose results fit each other, up to the one at which the run has stopped."""
+    records = folder.manifest.get("stages", {})
+    stopped_at = folder.stop.stage if folder.stop else None
+    finished = []
+    for name in _TOWARDS_POINTS:
+        if name == stopped_at or name not in records or replaced_inputs(records, name):
+            break
+        finished.append(name)
+    return finished
 
 
 def list_changes(records: Records, stage: str, facts_of: Collection[str] = ()) -> list[str]:

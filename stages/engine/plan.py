@@ -25,10 +25,10 @@ from epitransfer.pipeline.core.workers.executors import (
     import_quickly,
     local_executor,
 )
-from epitransfer.stages.engine.archived_runs import check_sources
+from epitransfer.stages.engine.advice.archived_runs import check_sources
 from epitransfer.stages.engine.config import Configuration
 from epitransfer.stages.engine.estimates import RunForecast, Workload, list_export_steps
-from epitransfer.stages.engine.lineage import find_outdated
+from epitransfer.stages.engine.lineage import find_outdated, list_finished_stages
 from epitransfer.stages.engine.registry import (
     STAGES,
     fit_product,
@@ -66,6 +66,10 @@ def fit_report_stage(folder: RunFolder, *, reads_orthophoto: bool | None = None)
     By default, it reads the orthophoto if it did so the last time. An export that adds one leaves it up to date.
     """
     stage = STAGES["report"]
+    if "depth" not in list_finished_stages(folder):
+        # It shows whatever there is.
+        outputs = (table for name in stage.reads_records for table in STAGES[name].outputs)
+        return replace(stage, optional_inputs=tuple(outputs))
     orthophoto = PRODUCTS["orthophoto"]
     if reads_orthophoto is None:
         reads_orthophoto = (folder.stage_record("report") or {}).get("parts", {}).get(orthophoto, MISSING) != MISSING
@@ -269,7 +273,8 @@ class RunPlan:
 
     def _has_points_to_report(self) -> bool:
         outdated = find_outdated(STAGES["report"], self.folder, self.configuration)
-        return "fuse" not in outdated and self.folder.output_path("points").is_dir()
+        is_fused = "fuse" in list_finished_stages(self.folder) and "fuse" not in outdated
+        return is_fused and self.folder.output_path("points").is_dir()
 
     def _choose_report_stage(self, surface: PlannedProduct, *, is_forced: bool) -> Stage:
         """A new report shows the run's orthophoto, if it has one. That of a workflow file shows only its own."""

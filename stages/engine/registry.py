@@ -51,6 +51,8 @@ _DENSE_MATCH_SETTINGS = (
 _THE_SEVEN = ("ingest", "pair", "match", "refine", "depth", "fuse", "score")
 # Run folders from before the orientation lack them.
 _ORIENTATION = ("first_poses", "first_cameras", "overlaps", "tie_points")
+# The flight before it is refined, for the report.
+_AS_READ = ("timeline", "cameras", "first_poses", "first_cameras")
 # What products are made of. A run may have been cut down to its points; each stage says what it cannot do without.
 _BESIDE_POINTS = ("frames", "refined_cameras", "poses", "dense", "images")
 _OF_PHOTOS = (*_BESIDE_POINTS, "pairs", "depths", "pose_covariances")
@@ -80,10 +82,10 @@ def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        34,
+        37,
         IngestConfig,
         (),
-        ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION, "tie_matches"),
+        ("frames", "cameras", "tracks", "clocks", "timeline", "images", "sweeps", *_ORIENTATION, "tie_matches"),
         partial(_call, "ingest", "run"),
         source_folder=("photo_root", IngestConfig.photo_root),
         may_read_settings=(
@@ -92,7 +94,7 @@ _STAGES = (
     ),
     Stage(
         "pair",
-        11,
+        12,
         PairConfig,
         ("frames", "cameras", *_ORIENTATION),
         ("pairs",),
@@ -113,7 +115,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        40,
+        41,
         RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -136,7 +138,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        35,
+        36,
         FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features", "further_depths"),
@@ -163,7 +165,7 @@ _STAGES = (
     ),
     Stage(
         "surface",
-        8,
+        9,
         SurfaceConfig,
         ("points", *_BESIDE_POINTS),
         (PRODUCTS["surface"],),
@@ -218,7 +220,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        26,
+        27,
         ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
@@ -244,10 +246,10 @@ _STAGES = (
     ),
     Stage(
         "report",
-        31,
+        32,
         ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
-         "dense", PRODUCTS["surface"], "scores", "sensitivity"),
+         "dense", PRODUCTS["surface"], "scores", "sensitivity", *_AS_READ),
         ("report",),
         partial(_call, "report", "run"),
         reads_settings=(*_TEMPERATURE_SETTINGS, *_ACCEPT_SETTINGS),
@@ -256,7 +258,8 @@ _STAGES = (
             "ingest", "pair", "match", "refine", "depth", "fuse", "dense", "surface", "score", "sensitivity",
         ),
         preflight=partial(_call, "report", "preflight"),
-        optional_inputs=("points", "dense", PRODUCTS["surface"], "scores", "sensitivity"),
+        optional_inputs=("points", "dense", PRODUCTS["surface"], "scores", "sensitivity", *_AS_READ),
+        reads_stop=True,
     ),
 )  # fmt: skip
 

@@ -20,12 +20,12 @@ from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.stage_records import digest_facts
 from epitransfer.pipeline.quality.assessment import assess
 from epitransfer.pipeline.quality.verdict import Judgement
+from epitransfer.stages.engine.advice.wrong_results import find_release
 from epitransfer.stages.engine.declared_run import DeclaredRun
 from epitransfer.stages.engine.lineage import list_changes, outdated_error, update_command
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.runner import damaged_table_error
 from epitransfer.stages.engine.workflow import note_earlier_version, stored_configuration
-from epitransfer.stages.engine.wrong_results import find_release
 
 
 def open_result(run: Path, stage: str, what: str, tables: Collection[str] = ()) -> RunFolder:

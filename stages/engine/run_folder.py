@@ -27,6 +27,7 @@ from epitransfer.pipeline.core.files.locks import check_locks
 from epitransfer.pipeline.core.files.storage import follow_move, move
 from epitransfer.pipeline.core.files.writing import json_text, sync, write_json
 from epitransfer.pipeline.core.stage_records import replaced_inputs
+from epitransfer.pipeline.core.stop import RunStop
 from epitransfer.pipeline.core.versions import installed_versions
 from epitransfer.pipeline.quality.verdict import Judgement, judge_run
 from epitransfer.schemas import TABLES
@@ -35,6 +36,7 @@ from epitransfer.stages.engine.migrations.manifests import MANIFEST_VERSION, PRO
 
 RECORD_FILE = "record.json"
 FAILURE_FILE = "failure.txt"
+_STOP_FILE = "stop.json"
 # QGIS projects are made to be changed: a changed one does not make its stage stale.
 USER_PROJECT = ".qgs"
 DATASETS = frozenset({
@@ -131,6 +133,24 @@ class RunFolder:
         return judge_run(self.facts)
 
     @property
+    def stop(self) -> RunStop | None:
+        """The error at which the last stages have stopped; None if they have finished."""
+        file = self.root / STATE_FOLDER / _STOP_FILE
+        return RunStop(**json.loads(file.read_bytes())) if file.is_file() else None
+
+    def save_stop(self, stop: RunStop | None) -> None:
+        """Replaces or removes it."""
+        file = self.root / STATE_FOLDER / _STOP_FILE
+        if stop:
+            write_json(file, asdict(stop))
+        else:
+            file.unlink(missing_ok=True)
+
+    def find_unfinished(self, stage: str, name: str) -> Path | None:
+        """A table that a stage wrote before it failed."""
+        return next((self.root / STATE_FOLDER).glob(f"work/{stage}-*/{output_name(name)}"), None)
+
+    @property
     def uncommitted_stages(self) -> list[str]:
         """The stages whose new outputs are only partly in place; `lock` completes them."""
         return sorted(file.parent.name for file in (self.root / STATE_FOLDER).glob(f"pending/*/{RECORD_FILE}"))
@@ -223,6 +243,13 @@ class RunFolder:
         """Stores the configuration for later commands on this run folder."""
         unused = [name for name in _USED_ONLY_IF_NAMED if name in self._stored["stages"] and name not in sections]
         self._update_manifest(workflow=sections, source=asdict(source or self.source), unused=unused)
+
+    def forget_results(self) -> None:
+        """Drops the records of all stages, their unfinished work and the cache."""
+        self._update_manifest(stages={}, unused=[])
+        self.save_stop(None)
+        for folder in (self.root / STATE_FOLDER / "work", self.cache):
+            shutil.rmtree(folder, ignore_errors=True)
 
     def create_work_folder(self, stage: str, key: str) -> Path:
         """A folder for unfinished outputs; a run with the same key continues them."""

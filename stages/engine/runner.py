@@ -7,7 +7,7 @@ import shutil
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -213,6 +213,8 @@ def _key_parts(
         parts[f"record of {upstream}"] = digest_json(
             {key: value for key, value in earlier.items() if key not in PERFORMANCE_FIELDS}
         )
+    if stage.reads_stop and folder.stop:
+        parts["error of the run"] = digest_json(asdict(folder.stop))
     for name in stage.inputs:
         written = find_producer(folder, name)
         is_used = written and written[0] not in left_out and name not in absent
@@ -308,8 +310,7 @@ def run_stage(
         with MemoryWatch() as memory:
             summary = context.label(stage.run(configuration.sections[stage.name], context))
     except EpiTransferError as error:
-        with suppress(OSError):
-            write_whole(failure, f"{error}\n".encode(errors="backslashreplace"))
+        _note_failure(failure, error)
         raise
     # The next stage needs other sizes.
     release_freed_memory()
@@ -344,7 +345,16 @@ def run_stage(
     moved = folder.commit(stage.name, work, record)
     for path in moved:
         reporter.print_message(f"warning: a file that you added or changed was moved to {path}")
+    if context.refusal:
+        _note_failure(failure, context.refusal)
+        raise context.refusal
     return record
+
+
+def _note_failure(file: Path, error: EpiTransferError) -> None:
+    with suppress(OSError):
+        file.parent.mkdir(exist_ok=True)
+        write_whole(file, f"{error}\n".encode(errors="backslashreplace"))
 
 
 def _output_entry(digests: FileDigests, work: Path, name: str) -> dict[str, Any]:

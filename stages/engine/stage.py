@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 import pyarrow as pa
 
+from epitransfer.pipeline.core.errors import EpiTransferError
 from epitransfer.pipeline.core.facts import IngestFacts, StageFacts
 from epitransfer.pipeline.core.files.digests import FileDigests
 from epitransfer.pipeline.core.files.tables import read_table, write_batches, write_table
@@ -49,6 +50,7 @@ class Stage:
     # Keys of other stages that only some flights need. Each counts in the key of a run only if that run has read it.
     may_read_settings: tuple[str, ...] = ()
     reads_origins: tuple[str, ...] = ()  # stages whose settings and inputs its outputs name
+    reads_stop: bool = False  # whether it shows the error at which the run has stopped
 
 
 @dataclass(slots=True)
@@ -69,6 +71,7 @@ class Context(Work):
     left_out: frozenset[str] = frozenset()  # outdated stages, whose results are hidden as if they had never run
     read_settings: dict[str, Any] = field(default_factory=dict)  # the parts of the key for `may_read_settings`
     key_parts: Mapping[str, Any] = field(default_factory=dict)  # the other parts
+    refusal: EpiTransferError | None = None  # with which the stage fails, though its outputs are kept: they show why
 
     @property
     def name(self) -> str:

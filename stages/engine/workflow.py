@@ -10,14 +10,24 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from epitransfer.pipeline.core.errors import EpiTransferError, TooManyFailuresError, UsageError, quote, run_checks
+from epitransfer.pipeline.core.errors import (
+    EmptyResultError,
+    EpiTransferError,
+    InputError,
+    MissingInformationError,
+    TooManyFailuresError,
+    UsageError,
+    quote,
+    run_checks,
+)
 from epitransfer.pipeline.core.export_settings import TemperatureConfig
 from epitransfer.pipeline.core.files.digests import digest_json
 from epitransfer.pipeline.core.files.layout import PRODUCTS
 from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.core.stop import RunStop
 from epitransfer.pipeline.core.workers.executors import import_quickly
 from epitransfer.pipeline.ingest.settings import IngestConfig
-from epitransfer.stages.engine.archived_runs import (
+from epitransfer.stages.engine.advice.archived_runs import (
     check_pairs_can_be_matched,
     check_photos,
     check_sources,
@@ -45,6 +55,8 @@ from epitransfer.stages.engine.registry import (
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.runner import StageState, read_setting_parts, stage_state
 
+REPORTED_ERRORS = (InputError, MissingInformationError, EmptyResultError)
+"""Those that the flight causes, and so may show in its report."""
 _FORMAT_1_WORKFLOW = "workflow.toml"
 _READ_WORKING_COPIES = ("match", "depth", "dense")
 # No other stage needs these sections.
@@ -295,8 +307,6 @@ def run_stages(
     with lock_run(folder, configuration, jobs, scheduler, is_brief=is_brief, offered_jobs=offered_jobs) as plan:
         stored = folder.workflow
         store_configuration(folder, configuration)
-        if "ingest" not in names and (ingested := folder.stage_record("ingest")):
-            check(ingested["facts"])
         stale = _stale_before(folder, configuration, names)
         plan.check_later_stages = check
         plan.exported = products
@@ -305,7 +315,9 @@ def run_stages(
             plan.add_stage(name, is_forced=name == forced, before=partial(before, name), after=partial(after, name))
         if add_exports:
             add_exports(plan)
-        with _restoring_settings(folder, stored, names):
+        with _keeping_stop(plan, names), _restoring_settings(folder, stored, names):
+            if "ingest" not in names and (ingested := folder.stage_record("ingest")):
+                check(ingested["facts"])
             plan.run()
         if stale:
             say(f"warning: {stale}")
@@ -316,13 +328,26 @@ def run_stages(
 
 
 def write_report(folder: RunFolder, configuration: Configuration, jobs: int) -> dict[str, Any]:
-    """Runs the stage `report` for a workflow that does not name it, and returns its record. The workflow stays."""
-    sections = {name: dict(section) for name, section in configuration.overrides.items()} | {"report": {}}
+    """Runs the stage `report`, also if the workflow does not name it, and returns its record. The workflow stays."""
+    sections = {"report": {}, **{name: dict(section) for name, section in configuration.overrides.items()}}
     complete = replace(resolve_configuration([("run folder", sections)], CONFIG_MODELS), source=configuration.source)
     with lock_run(folder, complete, jobs, None) as plan:
         plan.add_stage("report")
         plan.run()
     return {"report": plan.records["report"]}
+
+
+@contextmanager
+def _keeping_stop(plan: RunPlan, names: Sequence[str]) -> Iterator[None]:
+    """Keeps for the report why one of these stages could not work on its inputs."""
+    if measuring := [name for name in names if name not in (*PRODUCTS, "report")]:
+        plan.folder.save_stop(None)
+    try:
+        yield
+    except REPORTED_ERRORS as error:
+        if failed := next((name for name in measuring if name not in plan.records), None):
+            plan.folder.save_stop(RunStop.of(failed, error))
+        raise
 
 
 @contextmanager

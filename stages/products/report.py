@@ -13,17 +13,19 @@ from typing import TYPE_CHECKING, Any
 from epitransfer.pipeline.core.facts import ReportFacts
 from epitransfer.pipeline.core.files.layout import ORTHOPHOTO_FILE, PRODUCTS
 from epitransfer.pipeline.core.progress import pluralize
+from epitransfer.pipeline.core.stop import RunStop
 from epitransfer.pipeline.inputs.readers.files import is_url
+from epitransfer.pipeline.products.report.folders import hide_folders, hide_quotations
 from epitransfer.pipeline.products.report.letterhead import load_letterhead
 from epitransfer.pipeline.products.report.overlays import check_overlays, load_overlays
 from epitransfer.pipeline.products.report.run_data import RunData
 from epitransfer.pipeline.products.report.settings import ReportConfig
-from epitransfer.stages.engine.archived_runs import describe_earlier_points
+from epitransfer.stages.engine.advice.archived_runs import describe_earlier_points
 from epitransfer.stages.engine.delivery import find_acceptance
-from epitransfer.stages.engine.lineage import FOR_LATER_STAGES
-from epitransfer.stages.engine.registry import CONFIG_MODELS
+from epitransfer.stages.engine.lineage import FOR_LATER_STAGES, list_finished_stages
+from epitransfer.stages.engine.registry import CONFIG_MODELS, STAGES
 from epitransfer.stages.engine.results import has_dense_points
-from epitransfer.stages.engine.runner import IGNORED_KEYS
+from epitransfer.stages.engine.runner import IGNORED_KEYS, stage_state
 from epitransfer.stages.engine.stage import Context
 from epitransfer.stages.engine.workflow import temperature_settings
 
@@ -38,14 +40,18 @@ def run(config: ReportConfig, context: Context) -> str:
     from epitransfer.stages.engine.surfaces import open_surface  # noqa: PLC0415
 
     letterhead = load_letterhead(config.team, config.logo)
-    paths = {name: context.input_path(name) for name in context.stage.inputs}
-    records = dict(context.records())
+    records = _list_shown_records(context)
+    hidden = {table for name in context.stage.reads_records if name not in records for table in STAGES[name].outputs}
+    paths = {name: context.input_path(name) for name in context.stage.inputs if name not in hidden}
+    paths = {name: path for name, path in paths.items() if path.exists()}
+    stop = _restate_stop(context)
+    if "depth" not in records:
+        return _write_unfinished(config, context, RunData(paths, records, stop=stop))
     if not has_dense_points(context.folder.root):
         records.pop("dense", None)
     if differences := describe_earlier_points(records):
         records["fuse"] = {**records["fuse"], "warnings": [*records["fuse"]["warnings"], *differences]}
     records = {name: _restate_settings(name, records) for name in records}
-    paths = {name: path for name, path in paths.items() if path.exists()}
     accept = context.configuration.sections.get("accept")
     if accept and accept.vertical_m:
         # The acceptance tests them, so they count in the key.
@@ -64,16 +70,15 @@ def run(config: ReportConfig, context: Context) -> str:
     )
     results: list[Any] = list(context.map_each(operator.call, halves, "halves"))
     opening, (found, flight, sections) = results
-    if run_data.points:
-        # The model has taken the place of the 3D view.
-        sections = [flight, *(one for one in sections if opening.tools or one.key != "points")]
+    # The model has taken the place of the 3D view.
+    sections = [*flight, *(one for one in sections if opening.tools or one.key != "points")]
     if config.overlays and not opening.tools:
         context.warn("the overlays are not drawn, because the report has no map from above")
     if opening.gaps:
         issues = sorted([*opening.gaps.list_issues(), *found["distrust"]], key=lambda issue: issue.rank != "serious")
         judgement = opening.gaps.add_to(found["judgement"])
         found |= {"gaps": opening.gaps, "distrust": issues, "judgement": judgement}
-    (folder / "index.html").write_text(render_page(found, [opening, *sections], letterhead), encoding="utf-8")
+    (folder / "index.html").write_text(render_page(found, [opening, *sections], letterhead, stop), encoding="utf-8")
     if not all(is_url(image.location) or Path(image.location).exists() for image in run_data.images.values()):
         _keep_page_with_photos(context)
     issues = found["distrust"]
@@ -85,6 +90,51 @@ def preflight(config: ReportConfig, _setting: Callable[[str], Any], _ingested: M
     """Reads the logo and the overlays before the long stages."""
     load_letterhead(config.team, config.logo)
     check_overlays(config.overlays)
+
+
+def _list_shown_records(context: Context) -> dict[str, Mapping[str, Any]]:
+    """Those that fit each other, and that the stage at which the run has stopped was not about to replace."""
+    records = dict(context.records())
+    stop = context.folder.stop
+    finished = list_finished_stages(context.folder)
+    if "fuse" in finished:
+        return {name: record for name, record in records.items() if not (stop and name == stop.stage)}
+    # A stage that finds no pair keeps its candidates.
+    if stop and stop.stage == "pair" and "pair" in records:
+        key = stage_state(STAGES["pair"], context.folder, context.configuration).key
+        finished += ["pair"] if records["pair"]["key"] == key else []
+    return {name: record for name, record in records.items() if name in finished}
+
+
+def _restate_stop(context: Context) -> RunStop | None:
+    """Without the folders of this computer, and without what a reader has not understood."""
+    if (stop := context.folder.stop) is None:
+        return None
+    problems = [problem | {"found": hide_quotations(problem["found"])} for problem in stop.problems]
+    return hide_folders(replace(stop, problems=problems), [*context.list_named_paths(), str(context.folder.root)])
+
+
+def _write_unfinished(config: ReportConfig, context: Context, run_data: RunData) -> str:
+    """The page of a run without depths. That of an earlier map stays beside it, with its QGIS project."""
+    from epitransfer.pipeline.products.report.page import render_unfinished_page  # noqa: PLC0415
+
+    records = {name: _restate_settings(name, run_data.records) for name in run_data.records}
+    run_data = replace(run_data, records=records)
+    if "ingest" not in records and (timeline := context.folder.find_unfinished("ingest", "timeline")):
+        offset_s = context.configuration.sections["ingest"].stated_offset_s
+        run_data = replace(run_data, paths={"timeline": timeline}, given_offset_s=offset_s or 0.0)
+    folder = context.output_path("report")
+    earlier = context.folder.output_path("report")
+    written = (context.folder.stage_record("report") or {}).get("outputs", {}).get("report", {}).get("files", ())
+    for name in (name for name in written if (earlier / name).is_file() and name != "index.html"):
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(earlier / name, folder / name)
+    if (earlier / "index.html").is_file() and not context.folder.facts.report.is_unfinished:
+        shutil.copyfile(earlier / "index.html", folder / "last_map.html")
+    page = render_unfinished_page(run_data, config.title, load_letterhead(config.team, config.logo))
+    (folder / "index.html").write_text(page, encoding="utf-8")
+    context.record_facts(ReportFacts(is_unfinished=True))
+    return "report/index.html, of a run without a map"
 
 
 def _restate_settings(stage: str, records: Mapping[str, Mapping[str, Any]]) -> Mapping[str, Any]:
@@ -115,11 +165,12 @@ def _write_map(run_data: RunData, title: str | None, folder: Path) -> Section:
     return build_opening_section(run_data, layers)
 
 
-def _describe(run_data: RunData, title: str | None) -> tuple[dict[str, Any], Section, list[Section]]:
-    from epitransfer.pipeline.products.report.page import build_flight_section, build_other_sections  # noqa: PLC0415
+def _describe(run_data: RunData, title: str | None) -> tuple[dict[str, Any], list[Section], list[Section]]:
+    from epitransfer.pipeline.products.report import page  # noqa: PLC0415
     from epitransfer.pipeline.products.report.summary import report_numbers  # noqa: PLC0415
 
-    return report_numbers(run_data, title), build_flight_section(run_data), build_other_sections(run_data)
+    flight = page.tidy_sections(run_data, page.build_flight_sections(run_data, has_plan=run_data.points is not None))
+    return report_numbers(run_data, title), flight, page.build_other_sections(run_data)
 
 
 def _keep_page_with_photos(context: Context) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from unittest import mock
 
 import numpy as np
 import pandas as pd
@@ -17,6 +18,8 @@ from scipy.spatial import cKDTree
 from epitransfer.pipeline.core.files.tables import read_table
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinates
+from epitransfer.pipeline.fuse import flight_fusion
+from epitransfer.stages.commands.app import run as command_line
 from tests.support.flights import SMALL, copied, epitransfer
 from tests.support.truth.flight_truth import FlightTruth
 
@@ -183,6 +186,19 @@ def test_tiles_that_no_cube_fits_are_refused(small_run: Path) -> None:
     done = epitransfer("fuse", small_run, "--set", "fuse.voxel_m=0.7")
     assert done.returncode == 2
     assert "multiple" in done.stderr
+
+
+def test_tiles_that_are_searched_for_ghosts_in_several_groups_lose_no_point(in_tiles, tmp_path, monkeypatch) -> None:
+    run, points = in_tiles
+    again = copied(run, tmp_path / "run")
+    find_ghosts = mock.Mock(wraps=flight_fusion.find_ghosts)
+    monkeypatch.setattr(flight_fusion, "find_ghosts", find_ghosts)
+    monkeypatch.setattr(flight_fusion, "_POINTS_AT_ONCE", len(points) // 3)
+    assert command_line(["run", "--out", str(again), "--from", "fuse", "--to", "fuse", "--jobs", "1"]) == 0
+    groups, margins, _ = zip(*(call.args for call in find_ghosts.call_args_list), strict=True)
+    assert 3 < len(groups) < sum(map(len, groups))
+    assert all(margins)
+    assert sights(points_of(again)) == sights(points)
 
 
 @pytest.mark.real

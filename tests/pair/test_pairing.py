@@ -243,7 +243,7 @@ def test_reasons_tell_what_was_found_and_what_is_allowed() -> None:
         (2, 0): "baseline 23 m, above 20",
         (2, 1): "baseline 21.5 m, above 20",
     }
-    assert np.isnan(found.margin_px).all()
+    assert np.isfinite(found.margin_px).all()
     assert np.isnan(found.overlap).all()
     turned = judged(flight([[0.0, 0.0, 30.0], [0.0, 5.0, 30.0]], yaw=[0.0, 120.0], pitch=-40.0))
     assert turned.reason[0].startswith("view angle 83")

@@ -34,6 +34,13 @@ def test_the_python_page_runs_as_a_script(small_flight: Path, tmp_path: Path) ->
     assert error.startswith("E-RUN-04")
 
 
+def test_a_user_reads_little() -> None:
+    assert sum(len(page.read_text("utf-8").split()) for page in list_task_pages()) <= 17_000
+    assert len((PROJECT / "README.md").read_text("utf-8").split()) <= 800
+    pages = (page for page in DOCS.rglob("*.md") if page.relative_to(DOCS).parts[0] != "site")
+    assert sum(len(page.read_text("utf-8").split()) for page in pages) <= 60_000
+
+
 def anchors(page: Path) -> set[str]:
     titles = re.findall(r"^#+ (.*)", page.read_text("utf-8"), re.MULTILINE)
     return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
@@ -89,12 +96,15 @@ def test_the_settings_that_the_task_pages_name_exist() -> None:
 
 
 def test_make_results_replaces_only_the_text_between_its_marks(tmp_path: Path) -> None:
-    script, folder = runpy.run_path(str(DOCS / "results.py")), shutil.copytree(DOCS / "results", tmp_path / "results")
-    script["write_blocks"](folder, {name: [f"new {name}"] for name in script["PAGES"]})
-    for name, page in script["PAGES"].items():
-        old, new = ((root / page).read_text("utf-8") for root in (DOCS / "results", folder))
+    script = runpy.run_path(str(DOCS / "results.py"))
+    page = Path(shutil.copy(PROJECT / "benchmarks/paper_tables.md", tmp_path))
+    old = page.read_text("utf-8")
+    names = ("results", "paper tables", "real depths")
+    script["write_blocks"](page, {name: [f"new {name}"] for name in names})
+    new = page.read_text("utf-8")
+    for name in names:
         assert f"{script['BEGIN'].format(name)}\n\nnew {name}\n\n{script['END'].format(name)}" in new
-        assert re.split(r"(?s)<!--.*?<!-- end", new) == re.split(r"(?s)<!--.*?<!-- end", old)
+    assert re.split(r"(?s)<!--.*?<!-- end", new) == re.split(r"(?s)<!--.*?<!-- end", old)
 
 
 def test_the_readme_imports_only_what_its_installation_has() -> None:

@@ -22,6 +22,7 @@ pytestmark = [
 
 # python.md runs as one script in test_manual.py.
 PAGES = [page for page in (PROJECT / "README.md", *list_task_pages()) if page.name != "python.md"]
+PAGES += [page for page in sorted((DOCS / "details").glob("*.md")) if "command" in dict(read_examples(page))]
 # `.ci/run` makes the environment and runs the tests; test_make.py has `make example`.
 SETUP = ("python3 -m venv ", ". .venv/bin/activate", "make example", "make test")
 FINISHED_RUNS = ("mine", "RUN", "may", "june", "runs/may", "runs/june")

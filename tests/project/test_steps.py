@@ -11,7 +11,7 @@ from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.points.reprojection import run_transform
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.depth.settings import DepthConfig
-from epitransfer.pipeline.depth.step import DepthFolders, OrientedMatches, transfer_depths
+from epitransfer.pipeline.depth.step import DepthFolders, OrientedMatches, estimate_flight_depths
 from epitransfer.pipeline.fuse.flight_fusion import FusionFolders
 from epitransfer.pipeline.fuse.step import FuseInputs, fuse_points
 from epitransfer.pipeline.fuse.tile_fusion import FusionLimits
@@ -84,7 +84,7 @@ def test_the_steps_alone_give_true_depths(exact_flight, tmp_path):
         flight, relative, matches, outputs.features, len(frames), pairs.facts, matched.facts, refined.facts
     )
     folders = DepthFolders(tmp_path / "depths", tmp_path / "further")
-    depths = transfer_depths(oriented, DepthConfig(), folders, work)
+    depths = estimate_flight_depths(oriented, DepthConfig(), folders, work)
 
     transform = run_transform("auto", None, ingested.facts)
     to_fuse = FuseInputs(

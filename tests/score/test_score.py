@@ -18,7 +18,7 @@ from epitransfer.pipeline.core.errors import EmptyResultError, EpiTransferError,
 from epitransfer.pipeline.core.geodesy.crs import CrsTransform
 from epitransfer.pipeline.core.geodesy.enu import EnuFrame
 from epitransfer.pipeline.score.settings import ScoreConfig
-from epitransfer.schemas import PAIRS, POSES, SCORES
+from epitransfer.schemas import PAIRS, PIXELS, POSES
 from epitransfer.stages.engine.registry import STAGES
 from tests.support.scenes.score_scenes import (
     CAMERA,
@@ -139,7 +139,7 @@ def test_pixels_hold_what_the_metrics_say(tmp_path: Path) -> None:
     context = make_context(tmp_path)
     STAGES["score"].run(config(write_lidar(tmp_path / "a.laz")), context)
     file = tmp_path / "out" / "scores" / "pixels.parquet"
-    SCORES.check_schema(pq.read_schema(file))
+    PIXELS.check_schema(pq.read_schema(file))
     pixels = pq.read_table(file).to_pandas()
     metrics = scores(context)
     for method, rows in pixels.groupby("method"):

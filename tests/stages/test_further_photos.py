@@ -8,7 +8,6 @@ import pytest
 import rasterio
 
 from epitransfer.pipeline.core.flight import camera_poses_from_table
-from epitransfer.pipeline.products.report.photo_figures import find_epipole
 from epitransfer.pipeline.products.report.run_data import RunData
 from tests.support.flights import copied, epitransfer, run_flight
 from tests.support.real_data import PROJECT
@@ -53,6 +52,7 @@ def test_without_its_photos_a_run_says_what_it_lacks_and_the_hint_mends_it(small
 @pytest.mark.slow
 def test_the_papers_protocol_gives_its_table_and_figures(small_flight, tmp_path):
     from docs.paper import EXAMPLE_SETTINGS, write_results  # noqa: PLC0415 - only the slow tests have Matplotlib
+    from docs.paper_photos import find_epipole  # noqa: PLC0415
 
     workflow = (PROJECT / "workflows" / "paper.toml").read_text("utf-8")
     (tmp_path / "workflow.toml").write_text(workflow.replace("../example", small_flight.as_posix()), "utf-8")

@@ -132,14 +132,15 @@ def test_a_far_shift_is_found_and_is_no_tilt(run, returns, tmp_path):
     assert Doubt.MISPLACED in doubts
 
 
-def test_a_shift_is_no_bad_shape_and_the_printed_command_removes_it(run, returns, tmp_path):
+def test_a_shift_is_no_bad_shape_and_a_tie_removes_it(run, returns, tmp_path):
     right, *_ = score(run, write_grid_tile(tmp_path / "right.laz", returns))
     tile = write_grid_tile(tmp_path / "tile.laz", returns + np.array([2.0, -1.5, 1.0]))
     metrics, _, said = score(run, tile)
     assert abs_rel(metrics) > 3.0 * abs_rel(right)
     assert abs_rel(metrics["registered"]) == pytest.approx(abs_rel(right["registered"]), rel=0.1)
-    done = epitransfer(*re.search(r"on the LiDAR:\s+epitransfer (.*)", said)[1].split(), "--to", "score")
-    assert "To put the map" not in done.stdout + done.stderr
+    # A tie would end the independence that the user has asked for.
+    assert "--reference" not in said
+    assert epitransfer("run", "--out", run, "--reference", tile, "--to", "score").returncode == 0
     facts = RunFolder(run).facts
     assert facts.refine.reference.shift_m == pytest.approx([2.0, -1.5, 1.0], abs=0.1)
     for left in (getattr(facts.score.registration, axis) for axis in AXES):

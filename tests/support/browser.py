@@ -57,6 +57,10 @@ class Tab:
                     raise RuntimeError(f"{method}: {heard['error']}")
                 return heard["result"]
             self.events.append(heard)
+            if heard.get("method") == "Page.javascriptDialogOpening":
+                # A page with unsaved work asks before it is left.
+                leave = {"id": 0, "method": "Page.handleJavaScriptDialog", "params": {"accept": True}}
+                os.write(self._send, json.dumps(leave | {"sessionId": self._session}).encode() + b"\0")
 
     def value(self, expression: str) -> Any:
         """What an expression of the page gives."""

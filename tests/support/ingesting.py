@@ -43,7 +43,8 @@ class Recorder:
 
     def output_path(self, name: str) -> Path:
         folder = Path(self.folder.name) / name
-        folder.mkdir(exist_ok=True)
+        if name != "timeline":
+            folder.mkdir(exist_ok=True)
         return folder
 
     @property

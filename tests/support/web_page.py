@@ -6,6 +6,7 @@ import base64
 import json
 import os
 import re
+import time
 import zlib
 from collections.abc import Sequence
 from pathlib import Path
@@ -21,7 +22,7 @@ from scipy.spatial import KDTree
 from epitransfer.pipeline.products.report.web_pages import read_site
 from tests.support.browser import Tab, chromium
 
-DESKTOP, PHONE = (1366, 768), (390, 844)
+DESKTOP, TABLET, PHONE = (1366, 768), (800, 1000), (390, 844)
 # `.ci/run` sets the variable: there, these tests fail without a browser.
 in_browser = pytest.mark.skipif(
     not (chromium() or os.environ.get("EPITRANSFER_NEEDS_BROWSER")), reason="needs Chromium"
@@ -88,24 +89,26 @@ class WebPage:
         lines = [one for one in self.text("#results").splitlines() if one.startswith(name)]
         return [[float(one.replace(",", "")) for one in re.findall(r"-?\d[\d,]*\.?\d*", line)] for line in lines]
 
-    def press(self, name: str) -> None:
+    def press(self, name: str, times: int = 1) -> None:
         """Clicks the element with this id, where it is on the screen."""
         box = self.tab.value(f"document.getElementById('{name}').getBoundingClientRect().toJSON()")
-        self.tap(box["x"] + box["width"] / 2, box["y"] + box["height"] / 2)
+        self.tap(box["x"] + box["width"] / 2, box["y"] + box["height"] / 2, times)
 
     def choose(self, name: str, value: object) -> None:
         """Sets a list or a field."""
         self.tab.value(
-            f"(a => {{ a.value = {json.dumps(value)}; a.dispatchEvent(new Event('change')) }})"
+            f"(a => {{ a.value = {json.dumps(value)}; "
+            "for (const kind of ['input', 'change']) a.dispatchEvent(new Event(kind)) })"
             f"(document.getElementById('{name}'))"
         )
         self.settle()
 
     def look_at(self, box: Sequence[float]) -> None:
-        """Shows a box of the CRS, above the results."""
+        """Shows a box of the CRS, above the results. On a phone, these lie below the map, and take room from it."""
+        room = "document.getElementById('drawing').hidden ? 0.4 * webMap.getSize().y : 30" if self._is_phone else 330
         self.tab.value(
             f"void webMap.fitBounds([[{box[1]}, {box[0]}], [{box[3]}, {box[2]}]], "
-            "{animate: false, paddingTopLeft: [30, 30], paddingBottomRight: [30, 330]})"
+            f"{{animate: false, paddingTopLeft: [30, 30], paddingBottomRight: [30, {room}]}})"
         )
         self.settle()
 
@@ -140,15 +143,28 @@ class WebPage:
         asked = {one["params"]["request"]["url"] for one in self.tab.events if one.get("method") == _REQUEST}
         return sum(Path(url2pathname(url[7:])).stat().st_size for url in asked if url.startswith("file://"))
 
-    def tap(self, x: float, y: float) -> None:
+    def tap(self, x: float, y: float, times: int = 1) -> None:
         """Clicks or touches a pixel of the window."""
-        if self._is_phone:
-            self.tab.ask("Input.dispatchTouchEvent", type="touchStart", touchPoints=[{"x": x, "y": y}])
-            self.tab.ask("Input.dispatchTouchEvent", type="touchEnd", touchPoints=[])
-        else:
-            for kind in ("mousePressed", "mouseReleased"):
-                self.tab.ask("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+        press_pointer(self.tab, (x, y), times, by_finger=self._is_phone)
         self.settle()
+
+
+def press_pointer(
+    tab: Tab, at: Sequence[float], times: int = 1, *, by_finger: bool = False, to: Sequence[float] | None = None
+) -> None:
+    """Presses for 100 ms, as people do; a page may move meanwhile. With `to`, it drags there."""
+    for count in range(1, times + 1):
+        steps = [
+            ("touchStart", "mousePressed", at),
+            ("touchMove", "mouseMoved", to),
+            ("touchEnd", "mouseReleased", to or at),
+        ]
+        for touch, mouse, (x, y) in (step for step in steps if step[2]):
+            if by_finger:
+                tab.ask("Input.dispatchTouchEvent", type=touch, touchPoints=[{"x": x, "y": y}] * (touch != "touchEnd"))
+            else:
+                tab.ask("Input.dispatchMouseEvent", type=mouse, x=x, y=y, button="left", clickCount=count)
+            time.sleep(0.1 * (touch == "touchStart"))
 
 
 def flatten_tiles(folder: Path, key: str, grey: int) -> None:

@@ -142,6 +142,7 @@ class ModelPlacement(Facts):
     noise_m: Sequence[float] = ()  # of the positions, or the misfit of the control points: horizontal and vertical
     scale_sigma: float = 0.0  # as a share
     tilt_sigma_deg: float = 0.0
+    heading_sigma_deg: float = 0.0  # only if positions place it
     is_tilt_logged: bool = False  # if not, and without control points, cameras and ground give the vertical
     # Only with control points.
     points: int = 0  # those that place the model

@@ -22,6 +22,7 @@ class PairFacts(StageFacts):
 
     assumed_above_ground_m: float | None = None  # only if neither log nor photos tell the height
     distances: Distances | None = None
+    baseline_limits_m: tuple[float, float] | None = None  # those that the pairs were held to
     ground_height_m: float | None = None  # None without level ground
     forward_motion: bool | None = None
     # By frame, of those that are much nearer to the scene than most, or much farther: their range over `farthest_m`.

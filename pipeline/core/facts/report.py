@@ -12,3 +12,4 @@ class ReportFacts(StageFacts):
 
     photos_missing: bool | None = None
     missing_share: float | None = None  # of the site in its preview; only earlier versions recorded it
+    is_unfinished: bool | None = None  # whether the page is that of a run without depths

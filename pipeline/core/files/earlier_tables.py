@@ -113,6 +113,13 @@ def upgrade_table(table: pa.Table, name: str) -> pa.Table:
     return table
 
 
+def add_later_columns(stored: pa.Schema) -> pa.Schema:
+    """For a dataset that is read in pieces. The columns that its version did not write are null."""
+    schema = TABLES.get((stored.metadata or {}).get(b"epitransfer:table", b"").decode())
+    added = [field for field in schema.arrow_schema() if field.name not in stored.names] if schema else []
+    return pa.schema([*stored, *(field.with_nullable(True) for field in added)], stored.metadata)
+
+
 def _with_columns(table: pa.Table, new: _Columns, wanted: pa.Schema) -> pa.Table:
     """The wanted columns: new, as stored, or null. Those that cannot be null stay missing."""
     columns = {field.name: (field, table.column(field.name)) for field in table.schema}

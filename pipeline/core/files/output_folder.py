@@ -23,6 +23,16 @@ _DRIVERS = {"s3": "s3fs", "gs": "gcsfs", "gcs": "gcsfs", "az": "adlfs", "abfs": 
 _LOCK = ".collect.lock"
 
 
+@contextmanager
+def _unless_denied() -> Iterator[None]:
+    """For a question on what lies around a folder: the keys may be only for this one."""
+    try:
+        yield
+    except ResourceError as error:
+        if not isinstance(error.__cause__, PermissionError):
+            raise
+
+
 class OutputFolder:
     """Raises an error at once if a URL is not that of a bucket that answers."""
 
@@ -34,9 +44,9 @@ class OutputFolder:
             return
         if scheme not in _DRIVERS or not inside.strip("/") or {*inside} & {*"?*["}:
             raise UsageError(
-                "E-FILE-08", "cannot write to this URL", where=self._location,
+                "E-FILE-08", "cannot use this URL", where=self._location,
                 expected="a path, or a URL of object storage such as s3://BUCKET/FOLDER",
-                hint="write to a folder, and copy it from there",
+                hint="use a folder on a disk, and copy it",
             )  # fmt: skip
         try:
             self._system, self._root = call_storage(self._location, lambda: find_filesystem(self._location))
@@ -50,11 +60,19 @@ class OutputFolder:
         try:
             call_storage(self._location, lambda: self._system.ls(self._root))
         except FileNotFoundError:
-            if not self._system.exists(self._root.partition("/")[0]):
+            if self._lacks_bucket():
                 raise ResourceError(
                     "E-FILE-05", "the bucket does not exist", where=self._location, hint="create it, or check its name"
                 ) from None
         self._system.invalidate_cache()
+
+    def _lacks_bucket(self) -> bool:
+        try:
+            with _unless_denied():
+                call_storage(self._location, lambda: self._system.info(self._root.partition("/")[0], refresh=True))
+        except FileNotFoundError:
+            return True
+        return False
 
     @property
     def location(self) -> str:
@@ -69,7 +87,7 @@ class OutputFolder:
         else:
             inside = self._root.rpartition("/")[0] or self._root
             names = []
-            with suppress(FileNotFoundError):
+            with suppress(FileNotFoundError), _unless_denied():
                 paths = call_storage(parent, lambda: self._system.ls(inside, detail=False, refresh=True))
                 names = [path.rstrip("/").rpartition("/")[2] for path in paths]
         return [self.name_beside(name.removeprefix(start)) for name in sorted(names) if name.startswith(start)]
@@ -114,6 +132,14 @@ class OutputFolder:
         target.parent.mkdir(parents=True, exist_ok=True)
         move(file, target)
         sync(target.parent)
+
+    def fetch(self, name: str, scratch: Path) -> Path:
+        """A file on the disk; from object storage, a copy below `scratch`."""
+        if self._local:
+            return self._local / name
+        (copy := scratch / name).parent.mkdir(parents=True, exist_ok=True)
+        call_storage(self.locate(name), lambda: self._system.get_file(f"{self._root}/{name}", str(copy)))
+        return copy
 
     def remove_if_empty(self) -> None:
         """Deletes the folder if it has only its lock. Object storage has no empty folders."""

@@ -118,7 +118,7 @@ def refuse_url(location: str | os.PathLike[str], hint: str = "use a folder on a 
     if re.match(r"[A-Za-z][A-Za-z0-9+.:-]+:[/\\]", os.fspath(location)):
         raise UsageError(
             "E-FILE-08", "this must be a path, not a URL", where=os.fspath(location),
-            expected="a URL only for the data of a flight, export.folder, and --to of export and collect", hint=hint,
+            expected="a URL only for the data of a flight, export.folder, a dataset, and --to of export", hint=hint,
         )  # fmt: skip
 
 

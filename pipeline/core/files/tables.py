@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from epitransfer.pipeline.core.errors import InputError
-from epitransfer.pipeline.core.files.earlier_tables import upgrade_table
+from epitransfer.pipeline.core.files.earlier_tables import add_later_columns, upgrade_table
 from epitransfer.pipeline.core.workers.work import Map
 from epitransfer.schemas import TABLES, SchemaError
 
@@ -51,7 +51,6 @@ def parquet_files(path: Path) -> list[Path]:
 
 def read_table(path: Path, name: str) -> pa.Table:
     """Reads a table or dataset of any released version, with today's columns."""
-    schema = TABLES[name]
     files = parquet_files(path)
     if not path.exists():
         raise InputError(
@@ -61,7 +60,7 @@ def read_table(path: Path, name: str) -> pa.Table:
     for file in files:
         with table_errors(file, name), pq.ParquetFile(file, page_checksum_verification=True) as stored:
             tables.append(upgrade_table(stored.read(use_threads=False), name))
-    return pa.concat_tables(tables) if tables else schema.empty_table()
+    return pa.concat_tables(tables) if tables else TABLES[name].empty_table()
 
 
 def read_columns(file: Path, columns: Sequence[str]) -> pa.Table:
@@ -114,12 +113,7 @@ def open_dataset(path: Path) -> Any:
     options = ds.ParquetFragmentScanOptions(page_checksum_verification=True)
     files = [str(file) for file in parquet_files(path)] or path
     dataset = ds.dataset(files, format=ds.ParquetFileFormat(default_fragment_scan_options=options))
-    # Columns that an earlier version did not write are null.
-    stored = dataset.schema
-    schema = TABLES.get((stored.metadata or {}).get(b"epitransfer:table", b"").decode())
-    added = [field for field in schema.arrow_schema() if field.name not in stored.names] if schema else []
-    fields = [*stored, *(field.with_nullable(True) for field in added)]
-    return dataset.replace_schema(pa.schema(fields, stored.metadata)) if added else dataset
+    return dataset.replace_schema(add_later_columns(dataset.schema))
 
 
 @contextmanager

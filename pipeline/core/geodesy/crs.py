@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Self
+from typing import Protocol, Self
 
 import numpy as np
 from pyproj import CRS
@@ -412,6 +412,13 @@ _CHECKS = np.stack(np.meshgrid(*[(-1.0, -0.77, -0.25, 0.31, 0.83, 1.0)] * 3), ax
 _BLOCK = 16_384
 
 
+class SmoothTransform(Protocol):
+    """What a polynomial can stand for."""
+
+    def enu_from_crs(self, p_in_crs: Floats, /) -> Floats:
+        """Converts points (n, 3)."""
+
+
 @dataclass(frozen=True, slots=True)
 class PolynomialTransform:
     """Transforms many points of a CRS to the local frame, within a box of the CRS, faster than PROJ."""
@@ -421,7 +428,7 @@ class PolynomialTransform:
     coefficients: Floats | None  # (3, 10) quadratics for east, north and up, m; None if they do not fit
 
     @classmethod
-    def fit(cls, transform: FrameTransform, lower: Floats, upper: Floats) -> Self:
+    def fit(cls, transform: SmoothTransform, lower: Floats, upper: Floats) -> Self:
         """Fits polynomials to PROJ in a box; the error is below `MAX_ERROR_M` at every checked point."""
         half = 0.5 * (upper - lower)
         middle = lower + half
@@ -437,7 +444,7 @@ class PolynomialTransform:
         good = np.abs((terms @ _monomials(_CHECKS.T)).T - true).max() <= MAX_ERROR_M
         return cls(middle, half, terms if good else None)
 
-    def enu_from_crs(self, p_in_crs: Floats, transform: FrameTransform) -> Floats:
+    def enu_from_crs(self, p_in_crs: Floats, transform: SmoothTransform) -> Floats:
         """Points of the CRS, (3, n), in the local frame, m; PROJ transforms those that the polynomials do not fit."""
         if self.coefficients is None:
             return np.ascontiguousarray(transform.enu_from_crs(p_in_crs.T).T)

@@ -73,7 +73,7 @@ def find_timelines(photos: Exposures) -> list[Timeline]:
     return list(map(Timeline, timelines, _number_cameras(photos, timelines, clock_steps)))
 
 
-def guess_sorties(time_s: Floats, centre_m: Floats, longest_pause_s: float = LONGEST_PAUSE_S) -> Ints:
+def guess_sorties(time_s: Floats, centre_m: Floats) -> Ints:
     """(n,) numbers from 0, by times and positions alone. Frames without a time belong to the first."""
     known = np.flatnonzero(np.isfinite(time_s))
     same = np.zeros(len(known), np.int64)
@@ -81,7 +81,7 @@ def guess_sorties(time_s: Floats, centre_m: Floats, longest_pause_s: float = LON
     sorties = []
     for timeline in find_timelines(photos):
         rows = known[timeline.rows]
-        sorties += np.split(rows, np.flatnonzero(np.diff(time_s[rows]) > longest_pause_s) + 1)
+        sorties += np.split(rows, np.flatnonzero(np.diff(time_s[rows]) > LONGEST_PAUSE_S) + 1)
     numbers = np.zeros(len(time_s), np.int64)
     for number, rows in enumerate(sorted(sorties, key=lambda rows: time_s[rows[0]])):
         numbers[rows] = number

@@ -312,6 +312,15 @@ def remove_extension_type(table: pa.Table) -> pa.Table:
     return table
 
 
+def mark_geometry(table: pa.Table, crs: CRS) -> pa.Table:
+    """A table of POINTS whose geometry and CRS the readers of GeoArrow find. Its type stays binary."""
+    index = table.schema.get_field_index(GEOMETRY)
+    field = table.field(index)
+    about = json.dumps({"crs": split_height_axis(crs).to_json_dict(), "crs_type": "projjson"})
+    marks = {b"ARROW:extension:name": b"geoarrow.wkb", b"ARROW:extension:metadata": about}
+    return table.set_column(index, field.with_metadata({**field.metadata, **marks}), table.column(index))
+
+
 def bounds_of(table: pa.Table) -> tuple[float, ...]:
     """xmin, ymin, zmin, xmax, ymax, zmax of a table of POINTS; NaN if it is empty."""
     if not table.num_rows:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, replace
 from itertools import product
 from pathlib import Path
 
@@ -21,6 +21,7 @@ from epitransfer.pipeline.core.geodesy.crs import (
     CrsTransform,
     FrameTransform,
     MetricTransform,
+    PolynomialTransform,
     coordinate_epoch,
     crs_height_datum,
     local_output_transform,
@@ -116,6 +117,29 @@ def _with_coordinates(table: pa.Table, xyz: Floats) -> pa.Table:
     return pa.table(columns | dict(zip("xyz", xyz.T, strict=True)))
 
 
+# The polynomial of a conversion may miss PROJ by `MAX_ERROR_M` over this factor: 0.01 mm.
+_FINER = 100.0
+
+
+@dataclass(frozen=True, slots=True)
+class _Conversion:
+    """From one CRS to another, by a polynomial wherever that fits PROJ."""
+
+    source: FrameTransform
+    target: FrameTransform
+    scale: Floats  # (3,) `_FINER` times the metres in a unit of the target
+
+    def enu_from_crs(self, xyz: Floats) -> Floats:
+        """What the polynomial stands for: the scaled coordinates in the target."""
+        return self.target.crs_from_enu(self.source.enu_from_crs(xyz)) * self.scale
+
+    def apply(self, xyz: Floats) -> Floats:
+        """Converts points (n, 3)."""
+        rows = np.ascontiguousarray(xyz.T)
+        polynomial = PolynomialTransform.fit(self, rows.min(axis=1) - 1.0, rows.max(axis=1) + 1.0)
+        return polynomial.enu_from_crs(rows, self).T / self.scale
+
+
 class ReprojectedPoints(PointView):
     """The points of a run in another CRS, with their covariances."""
 
@@ -128,6 +152,7 @@ class ReprojectedPoints(PointView):
         middle = source.enu_from_crs(points.middle)
         # The Jacobian hardly changes over a flight.
         self._turn = MetricTransform(target).jacobian(middle) @ np.linalg.inv(MetricTransform(source).jacobian(middle))
+        self._conversion = _Conversion(source, target, _FINER / np.linalg.norm(target.jacobian(middle), axis=1))
         super().__init__(points, target.crs)
         self.epoch = coordinate_epoch(target)
         if self.label and (datum := points.datum):
@@ -143,7 +168,7 @@ class ReprojectedPoints(PointView):
         # The errors of heights do not turn with the axes.
         whole = columns is None or bool({*columns} & ({*COVARIANCE, GEOMETRY, "bbox"} - {"sigma_z_m"}))
         for table in self._points.file_tables(path, None if whole else columns, stored_box):
-            xyz = self.transform.crs_from_enu(self._source.enu_from_crs(coordinates(table)))
+            xyz = self._conversion.apply(coordinates(table))
             converted = self._convert(table, xyz) if whole else _with_coordinates(table, xyz)
             yield add_shift_error(converted, self._added_m2)
 

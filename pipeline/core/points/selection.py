@@ -16,6 +16,7 @@ from pyproj import CRS
 from epitransfer.pipeline.core.errors import EmptyResultError
 from epitransfer.pipeline.core.geometry.arrays import Bools
 from epitransfer.pipeline.core.points.geoparquet import PointDataset, bounds_of
+from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.workers.work import Work
 
 Result = TypeVar("Result")
@@ -157,6 +158,42 @@ def select_quality(points: PointDataset, max_quality: int | None) -> PointDatase
 
 def _has_quality(max_quality: int, table: pa.Table) -> Bools:
     return table.column("quality").to_numpy() <= max_quality
+
+
+def select_sigma(points: PointDataset, max_sigma_m: float | None) -> PointDataset:
+    """The points whose heights have at most this sigma; raises an error if there are none."""
+    if max_sigma_m is None:
+        return points
+    selected = SelectedPoints(points, partial(has_sigma, max_sigma_m), ("sigma_z_m",))
+    if not selected.rows:
+        least_m = min(float(table["sigma_z_m"].to_numpy().min()) for table in points.within(None, ("sigma_z_m",)))
+        enough_m = np.ceil(1000.0 * least_m) / 1000.0
+        raise EmptyResultError(
+            "E-EXPORT-09", f"no point has a sigma_z_m of {max_sigma_m:g} or less",
+            found=f"the best of {points.rows} points has {enough_m:g} m, with the shift of the whole map",
+            hint=f"--max-sigma {enough_m:g}",
+        )  # fmt: skip
+    return selected
+
+
+def has_sigma(max_sigma_m: float, table: pa.Table) -> Bools:
+    """Whether each height has at most this sigma."""
+    return np.asarray(table["sigma_z_m"].to_numpy() <= max_sigma_m)
+
+
+def filter_points(
+    points: PointDataset, area: shapely.Geometry | None, max_quality: int | None, max_sigma_m: float | None
+) -> PointDataset:
+    """Applies the filters of an export in turn, and says how many points each has kept."""
+    for option, select in (
+        ("--area", partial(select_area, area=area)),
+        ("--max-quality", partial(select_quality, max_quality=max_quality)),
+        ("--max-sigma", partial(select_sigma, max_sigma_m=max_sigma_m)),
+    ):
+        if (kept := select(points)) is not points:
+            say(f"{option} kept {kept.rows} of {points.rows} points")
+            points = kept
+    return points
 
 
 # The worst points would show as spikes.

@@ -94,6 +94,7 @@ _BATCH_RETURNS, _MOST_VOXELS = 1_200_000, 1_500_000
 # Positions further away come from a damaged pose.
 _FARTHEST_M = 1e6
 _SCALE_M = 0.001
+_VEHICLE_M = 0.5
 _SPILL = ".spill"
 
 
@@ -103,12 +104,10 @@ def write_sweeps(
     folder: Path,
     voxel_m: float = 0.05,
     max_range_m: float = 100.0,
-    min_range_m: float = 0.5,
 ) -> int:
     """Writes sweeps as LAZ tiles with the mean return of each voxel; returns the number of voxels.
 
-    Uses less than 1 GiB of memory. Returns without a pose, or closer than `min_range_m` (the vehicle itself), are
-    skipped.
+    Uses less than 1 GiB of memory. Returns without a pose, and those of the vehicle itself, are skipped.
     """
     per_tile = round(TILE_M / voxel_m)
     edge_m = per_tile * voxel_m
@@ -119,7 +118,7 @@ def write_sweeps(
         old.unlink()
     first_ns: int | None = None
     tiles: set[tuple[int, int]] = set()
-    for time_ns, points in _deskewed_batches(sweeps, pose_at, min_range_m, max_range_m):
+    for time_ns, points in _deskewed_batches(sweeps, pose_at, _VEHICLE_M, max_range_m):
         first_ns = time_ns if first_ns is None else first_ns
         for tile, voxels in split_into_tiles(points, voxel_m, per_tile):
             append_voxels(spill / _tile_name(tile, edge_m), voxels)

@@ -472,11 +472,17 @@ def georeference(
     choices = [one for one in photos.choices if not one.photo.image_problem]
     photos.notes |= dict.fromkeys(check_offers(choices))
     for name in find_far_tags(choices):
-        record = photos.by_location[name]
-        photos.by_location[name] = replace(record, notes=(*record.notes, _FAR_TAG))
+        photos.by_location[name] = _doubt_place(photos.by_location[name], photos.as_read[name])
     if positions_of != "auto" and not any(one.is_processed for some in photos.offers.values() for one in some):
         photos.notes["ingest.positions_of is not used: no list and no PPK solution has these photos"] = None
     return photos
+
+
+def _doubt_place(placed: PhotoRecord, as_read: PhotoRecord) -> PhotoRecord:
+    """A photo whose tag is far from the log. Without a camera event, either may be wrong, so its matches place it."""
+    if placed.time_source != "log event":
+        placed = replace(as_read.without_position(), pose_problem=_FAR_TAG)
+    return replace(placed, notes=(*placed.notes, _FAR_TAG))
 
 
 def list_locations(photos: PhotoTimes) -> tuple[str, ...]:

@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable, Sequence
 from dataclasses import replace
 
-from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.ingest.georeferencing.sorties import find_sorties
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
 
 # A receiver that has a fix changes its last digits within so many photos.
@@ -28,7 +28,7 @@ def drop_stale_positions(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
 
 
 def drop_first_fix(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
-    """The same for the first photos of a camera without attitudes, if its later tags change. No log is needed."""
+    """The same for the first photos of a sortie without attitudes, if later tags change. No log is needed."""
     by_camera: dict[str, list[PhotoRecord]] = defaultdict(list)
     for record in records:
         if record.position and record.time and not record.attitude and not record.image_problem:
@@ -37,7 +37,7 @@ def drop_first_fix(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
     for photos in by_camera.values():
         counts = Counter(photo.position for photo in photos)
         # A clock may have started again, and a counter too.
-        firsts = {photos[0].position, min(photos, key=lambda photo: require(photo.time)).position}
+        firsts = {photos[0].position, *(sortie.photos[0].position for sortie in find_sorties(photos))}
         old = {position for position in firsts if counts[position] >= _FEWEST_PHOTOS}
         if len(counts) > _FEWEST_PHOTOS:
             stale.update(photo.location for photo in photos if photo.position in old)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 
@@ -15,7 +16,7 @@ from epitransfer.pipeline.core.geometry.rotations import (
     gimbal_error_axes,
     rotation_from_vector,
 )
-from epitransfer.pipeline.core.geometry.significance import BLUNDER_SIGMAS, SYSTEMATIC_SIGMAS
+from epitransfer.pipeline.core.geometry.significance import BLUNDER_SIGMAS, OPEN_HEADING_RAD, SYSTEMATIC_SIGMAS
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.core.workers.work import Map
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import LoggedFlight, PositionSource
@@ -42,7 +43,8 @@ _MOST_MISFIT = 0.5
 _FAR_SHARE = 0.2
 # Positions that differ less are one old fix.
 _SAME_FIX_M = 0.001
-_OPEN_HEADING_RAD = 0.5
+# A receiver that has a fix gives more different positions than these, and repeats none as often.
+_FEW_FIXES = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +104,8 @@ def describe_unused_positions(log: LoggedFlight, support: LogSupport) -> str:
 
 def check_positions_used(log: LoggedFlight, found: Orientation, options: OrientationOptions) -> None:
     """Raises an error if the map would have no place although the photos have positions."""
-    why = describe_unused_positions(log, LogSupport.of(found, options)) or _describe_open_heading(found)
+    unused = describe_unused_positions(log, LogSupport.of(found, options))
+    why = unused or _describe_old_fixes(log, found) or _describe_open_heading(found)
     if not why or _is_small_object(found):
         return
     hint = "to map the photos without a place and a unit: --set ingest.use_positions=false"
@@ -117,11 +120,25 @@ def check_positions_used(log: LoggedFlight, found: Orientation, options: Orienta
     )
 
 
+def _describe_old_fixes(log: LoggedFlight, found: Orientation) -> str:
+    """Why the positions of a loose model are the last fixes of receivers that have none; or empty.
+
+    The way from one such fix to another would pass for the size and the heading of the map.
+    """
+    if found.loose is None or not found.has_unit:
+        return ""
+    # Heights may come from a barometer, and go on changing.
+    counts = Counter(tuple(frame.geodetic[:2]) for frame in log.frames if frame.usable and frame.has_position)
+    if not 1 < len(counts) <= _FEW_FIXES or max(counts.values()) < _FEW_FIXES:
+        return ""
+    return f"{counts.total()} photos have only {len(counts)} different positions, as from a receiver without a fix"
+
+
 def _describe_open_heading(found: Orientation) -> str:
     """Why photos without a position could lie anywhere around those of a vertical climb; or empty."""
     flight = found.flight
     placed = [name for name in flight.first_poses if np.isfinite(flight.logged_poses[name].centre).all()]
-    if not placed or not found.has_unit or found.covariances[placed[0]][2, 2] < _OPEN_HEADING_RAD**2:
+    if not placed or not found.has_unit or found.covariances[placed[0]][2, 2] < OPEN_HEADING_RAD**2:
         return ""
     logged = flight.logged_poses[placed[0]]
     apart_m = np.linalg.norm((stack_poses(flight.first_poses).centre - logged.centre)[:, :2], axis=1)

@@ -86,7 +86,7 @@ def orient_photos(
     """Orients a flight whose frames are in order of time; rotations and positions that were not logged are NaN.
 
     `lenses`, one for each photo, are better guesses than those of the log.
-    The steps have the numbers of `docs/orientation.md`.
+    The steps have the numbers of the README in this folder.
     """
     # 1 and 2: features and view graph.
     graph = ViewGraph.of(work, log, options)

@@ -93,7 +93,12 @@ def describe_model(model: OrientedFlight) -> dict[str, Any]:
     if model.log_support.role is LogRole.UNUSED:
         return facts | LOCAL_FACTS | {"placement": placement.to_json()}
     noise_m = np.round(fit.noise_m[1:], 2).tolist()
-    placement |= ModelPlacement(by=PlacedBy.POSITIONS, noise_m=noise_m, scale_sigma=round(fit.scale_sigma, 4))
+    placement |= ModelPlacement(
+        by=PlacedBy.POSITIONS,
+        noise_m=noise_m,
+        scale_sigma=round(fit.scale_sigma, 4),
+        heading_sigma_deg=round(float(np.degrees(np.sqrt(fit.covariance[2, 2]))), 2),
+    )
     return facts | {"placement": placement.to_json()}
 
 

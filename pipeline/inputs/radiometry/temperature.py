@@ -56,7 +56,7 @@ def _read_measurement(settings: TemperatureConfig, image: ImageFile) -> ThermalI
             "E-THERMAL-02", "only DJI's software knows the temperatures of these photos", where=where, found=str(error),
             hint="convert each photo with DJI's Thermal SDK (dji_irp -s X.JPG -a measure --measurefmt float32 "
             "-o X.raw), save it as a float TIFF, copy its tags (exiftool -tagsfromfile X.JPG -all:all -xmp X.tif), "
-            "and map the TIFFs in a new run. docs/temperatures.md has a script",
+            "and map the TIFFs in a new run. docs/details/products.md has a script",
         ) from error  # fmt: skip
     except UnknownScaleError as error:
         raise MissingInformationError(

@@ -14,6 +14,8 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from enum import StrEnum
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -35,6 +37,7 @@ from epitransfer.pipeline.core.geodesy.crs import crs_height_datum
 from epitransfer.pipeline.core.geodesy.crs_texts import crs_label, join_height_axis, split_height_axis
 from epitransfer.pipeline.core.points.geoparquet import GEO_VERSION, PointDataset, PointsWriter
 from epitransfer.pipeline.core.points.stac import TileFile, build_stac_collection, build_stac_item
+from epitransfer.pipeline.products.exports.dataset_photos import DatasetPhotos, foreign_file_error
 from epitransfer.pipeline.products.exports.point_files import join_row_groups
 from epitransfer.pipeline.quality.acceptance import acceptance_fields
 from epitransfer.pipeline.quality.assessment import Assessment
@@ -53,7 +56,7 @@ _PARTITIONED = replace(
     POINTS,
     columns=tuple(replace(one, type=_PARTITION_KEY) if one.name == "flight_id" else one for one in POINTS.columns),
 )
-# Readers take the ids for numbers or dates if all folders allow that. This one, without points, does not.
+# Readers take the keys of partitions for numbers or dates if all allow that. This one, without points, does not.
 _TEXT_PARTITION = "points/flight_id=none/points.parquet"
 _SURELY_TEXT = re.compile(r"(?i)(?!inf|nan|epoch)[a-z].*|\d{8}-[0-9a-f]{10}")
 # The beginnings of the photos' digests, by which a flight that has grown knows its earlier self.
@@ -62,10 +65,31 @@ _DIGEST_LENGTH = 12
 _Row = dict[str, Any]
 
 
+class Layout(StrEnum):
+    """Where the points of a flight lie."""
+
+    FOLDERS = "points/{}/points.parquet"
+    PLAIN = "points/{}.parquet"
+    PARTITIONS = "points/flight_id={}/points.parquet"  # only of datasets that 0.8 or an earlier version has begun
+
+    @classmethod
+    def of_file(cls, file: str) -> Layout:
+        """That of the dataset which has this file."""
+        if "=" in file:
+            return cls.PARTITIONS
+        return cls.PLAIN if file.count("/") == 1 else cls.FOLDERS
+
+    def name_file(self, flight_id: str) -> str:
+        """Below the folder of the dataset."""
+        escaped = _escape(flight_id)
+        # Readers skip a name that begins with an underscore.
+        return self.value.format(escaped if self is Layout.PARTITIONS else re.sub("^_", "%5F", escaped))
+
+
 class FlightDataset:
     """Raises a UsageError if the folder has other files in the places of its own.
 
-    Without `scratch`, it can only be read. A new dataset that `is_plain` has no partitions; another keeps its layout.
+    Without `scratch`, it can only be read. A new dataset that `is_plain` has no folder for each flight.
     """
 
     def __init__(self, folder: OutputFolder, scratch: Path | None = None, *, is_plain: bool = False) -> None:
@@ -76,7 +100,19 @@ class FlightDataset:
         self.rows = self._find_flights(self._listed.values())  # by flight_id
         if self.rows != self._listed:
             self.crs = self._read_footer(self.rows[min(self.rows)]["file"])[1] if self.rows else None
-        self.is_plain = "=" not in self.rows[min(self.rows)]["file"] if self.rows else is_plain
+        self._layout = Layout.PLAIN if is_plain else Layout.FOLDERS
+        if self.rows:
+            self._layout = Layout.of_file(self.rows[min(self.rows)]["file"])
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether all points lie in one folder."""
+        return self._layout is Layout.PLAIN
+
+    @cached_property
+    def photos(self) -> DatasetPhotos:
+        """Its table of photos, which `write_catalogue` stores."""
+        return DatasetPhotos(self._folder)
 
     @property
     def location(self) -> str:
@@ -108,16 +144,17 @@ class FlightDataset:
         self.crs = self.crs or points.crs
         label, file = require(points.label), self._scratch / "points.parquet"
         row = _describe_flight(points, verdict, errors) | {"key": key, "name": name}
-        row["file"] = self._name_file(label.flight_id)
+        row["file"] = self._layout.name_file(label.flight_id)
         self._read_json(_name_item(label.flight_id))
         tags = {_ROW_KEY: json.dumps(row), _PHOTOS_KEY: " ".join(sorted(shorten_digests(photos)))}
         self._upgrade_files()
-        if not (self.is_plain or any(map(_SURELY_TEXT.fullmatch, [label.flight_id, *self.rows]))):
+        is_partitioned = self._layout is Layout.PARTITIONS
+        if is_partitioned and not any(map(_SURELY_TEXT.fullmatch, [label.flight_id, *self.rows])):
             with PointsWriter(file, self.crs, points.bounds, _PARTITIONED, tags={_ROW_KEY: "{}"}):
                 pass
             self._folder.put(file, _TEXT_PARTITION)
         with PointsWriter(
-            file, self.crs, points.bounds, POINTS if self.is_plain else _PARTITIONED, verdict_tags(verdict),
+            file, self.crs, points.bounds, _PARTITIONED if is_partitioned else POINTS, verdict_tags(verdict),
             epoch=points.epoch, is_portable=True, label=label, tags=tags,
         ) as writer:  # fmt: skip
             for table in join_row_groups(points.tables()):
@@ -125,12 +162,6 @@ class FlightDataset:
         row["bytes"] = file.stat().st_size
         self._folder.put(file, row["file"])
         self.rows[label.flight_id] = row
-
-    def _name_file(self, flight_id: str) -> str:
-        if self.is_plain:
-            # Readers skip a file that begins with an underscore.
-            return f"points/{re.sub('^_', '%5F', _escape(flight_id))}.parquet"
-        return f"points/flight_id={_escape(flight_id)}/points.parquet"
 
     def remove(self, flight_id: str) -> None:
         """Deletes a flight. After the last one, the next gives the dataset its CRS."""
@@ -140,6 +171,7 @@ class FlightDataset:
             # Before its points: nothing would mend the catalogue of a dataset without any.
             for name in (_TEXT_PARTITION, _TABLE, _COLLECTION):
                 self._folder.remove(name)
+            self.photos.remove()
             self._listed = {}
             self.crs = None
         self._folder.remove(_name_item(flight_id))
@@ -154,7 +186,7 @@ class FlightDataset:
             return set(pq.read_metadata(stream).metadata.get(_PHOTOS_KEY, b"").decode().split())
 
     def write_catalogue(self) -> None:
-        """Brings the STAC items, the table and the collection up to date with the points."""
+        """Brings the STAC items, the tables and the collection up to date with the points."""
         # Another machine may have added a flight meanwhile.
         self.rows = self._find_flights(self.rows.values())
         if self.crs is None:
@@ -169,6 +201,7 @@ class FlightDataset:
             pq.write_table(tabulate_flights(self.rows.values(), self.crs), self._scratch / _TABLE)
             self._folder.put(self._scratch / _TABLE, _TABLE)
             self._listed = dict(self.rows)
+        self.photos.write({flight_id: row["key"] for flight_id, row in self.rows.items()}, self.crs, self._scratch)
         files = [_as_tile(row) for row in self.rows.values()]
         self._write_json(_COLLECTION, build_stac_collection(files, self.crs, [*map(_name_item, self.rows)]))
 
@@ -246,10 +279,7 @@ class FlightDataset:
         return None
 
     def _foreign_error(self, name: str) -> UsageError:
-        return UsageError(
-            "E-COLLECT-01", "a file in the dataset is damaged, or collect did not write it",
-            where=self._folder.locate(name), hint="move it away, or choose another folder",
-        )  # fmt: skip
+        return foreign_file_error(self._folder.locate(name))
 
 
 def shorten_digests(digests: Iterable[str]) -> set[str]:

@@ -28,6 +28,7 @@ class FormatKind(Enum):
     VOLUMES = "Volumes"
     CAMERA = "The lens"
     REPORT = "The report"
+    PAIR = "A pair of photos"
     SITE = "With --product webmap"
     DEPTHS = "With --product depths"
 
@@ -138,6 +139,7 @@ FORMATS = (
     _seamlines((".dxf",), writer="exports.seamlines:write_seamlines_dxf", companions=(CRS_FILE,)),
     ExportFormat((".yaml", ".yml"), FormatKind.CAMERA, (Product.CAMERA,), "exports.lens_file:write_lens_file"),
     ExportFormat((".pdf",), FormatKind.REPORT, (Product.REPORT,), "report.pdf:write_pdf", extra="pdf"),
+    ExportFormat((".png",), FormatKind.PAIR, (Product.PAIR,), "report.pair_picture:write_pair_picture"),
 )
 """A file gets the first row that fits its name and takes the product."""
 
@@ -146,12 +148,13 @@ WEB_MAP = ExportFormat((), FormatKind.SITE, (Product.WEBMAP,), "report.web_map:w
 _DEPTH_IMAGES = ExportFormat((), FormatKind.DEPTHS, (Product.DEPTHS,), "exports.sparse_depths:write_depth_images")
 
 
-def find_format(path: Path, product: str | None = None, among: Sequence[ExportFormat] = FORMATS) -> ExportFormat:
+def find_format(path: Path, product: str | None = None) -> ExportFormat:
     """The format of a file; raises a UsageError if the product is unknown or has no such format."""
     if product == Product.WEBMAP:
         return WEB_MAP
     if product == Product.DEPTHS:
         return _DEPTH_IMAGES
+    among: Sequence[ExportFormat] = FORMATS
     if product is not None:
         if product not in list(Product):
             raise UsageError("E-EXPORT-11", "unknown product", found=str(product), expected=", ".join(Product))

@@ -10,7 +10,7 @@ import struct
 import subprocess
 import sys
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime
 from functools import partial
 from pathlib import Path
@@ -20,6 +20,7 @@ import laspy
 import lazrs
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 from laspy.header import GpsTimeType
 from laspy.vlrs.known import LasZipVlr, WktCoordinateSystemVlr
 from laspy.vlrs.vlrlist import VLRList
@@ -66,6 +67,31 @@ _ELLIPSOID_WKT1 = 'VERT_CS["Ellipsoid ({0})",VERT_DATUM["Ellipsoid",2002],UNIT["
 _HAS_RANGE = 0b110
 
 
+@dataclass(frozen=True, slots=True)
+class _Recording:
+    """What the record of a point needs beside its row."""
+
+    classify: Classifier
+    height_unit_m: float
+    flight_ids: list[str]  # of a cut from a dataset, as its records list them
+
+    @classmethod
+    def of(cls, points: PointDataset, classify: Classifier, verdict: Judgement | None) -> _Recording:
+        flight_ids = [flight["flight_id"] for flight in verdict.flights] if verdict else []
+        return cls(classify, float(metres_per_unit(points.crs)[2]), flight_ids)
+
+    @property
+    def columns(self) -> tuple[str, ...]:
+        return (*_COLUMNS, "flight_id") if self.flight_ids else _COLUMNS
+
+    def number_flights(self, table: pa.Table) -> Ints | int:
+        """The Point Source IDs, from 1."""
+        if not self.flight_ids:
+            return 1
+        places = pc.index_in(table["flight_id"].cast(pa.string()), pa.array(self.flight_ids))
+        return np.asarray(places.to_numpy() + 1)
+
+
 def write_las(
     points: PointDataset,
     path: Path,
@@ -85,18 +111,13 @@ def write_las(
     if compressed:
         header.vlrs.append(LasZipVlr(coding.record_data()))
         header.set_compressed(True)
-    pack = partial(
-        _pack_chunk,
-        _header(points, plain=plain),
-        coding.record_data() if compressed else None,
-        classify,
-        _height_unit_m(points),
-    )
+    recording = _Recording.of(points, classify, verdict)
+    pack = partial(_pack_chunk, _header(points, plain=plain), coding.record_data() if compressed else None, recording)
     with path.open("wb") as file:
         header.write_to(file)
         # For the place of the table of chunks.
         file.write(bytes(8 * compressed))
-        for count, corners, data in map_tables(pack, points, _COLUMNS, work):
+        for count, corners, data in map_tables(pack, points, recording.columns, work):
             file.write(data)
             chunks.append((count, len(data)))
             header.mins, header.maxs = np.minimum(header.mins, corners[0]), np.maximum(header.maxs, corners[1])
@@ -110,10 +131,10 @@ def write_las(
 
 
 def _pack_chunk(
-    header: laspy.LasHeader, coding: bytes | None, classify: Classifier, unit_m: float, table: pa.Table
+    header: laspy.LasHeader, coding: bytes | None, recording: _Recording, table: pa.Table
 ) -> tuple[int, Floats, bytes]:
     """The number of the points, their lowest and highest coordinates (2, 3), and their bytes."""
-    records = _las_points(table, header, classify, unit_m).array
+    records = _las_points(table, header, recording).array
     corners, data = np.array([(records[axis].min(), records[axis].max()) for axis in "XYZ"]).T, records.tobytes()
     if coding:
         data = bytes(lazrs.compress_points(lazrs.LazVlr(coding), data, False))
@@ -186,24 +207,18 @@ def _own_records(points: PointDataset, verdict: Judgement | None) -> VLRList:
     return records
 
 
-def _height_unit_m(points: PointDataset) -> float:
-    return float(metres_per_unit(points.crs)[2])
-
-
-def _las_points(
-    table: pa.Table, header: laspy.LasHeader, classify: Classifier, unit_m: float
-) -> laspy.ScaleAwarePointRecord:
-    """The records of a table; `unit_m` is the unit of z."""
+def _las_points(table: pa.Table, header: laspy.LasHeader, recording: _Recording) -> laspy.ScaleAwarePointRecord:
     record = laspy.ScaleAwarePointRecord.zeros(table.num_rows, header=header)
     record.x, record.y, record.z = coordinates(table).T
     record.return_number[:] = 1
     record.number_of_returns[:] = 1
-    record.classification, height_m = classify(table)
+    record.classification, height_m = recording.classify(table)
+    record.point_source_id[:] = recording.number_flights(table)
     for colour in _COLOURS:
         # The specification asks for the full range of 16 bits.
         record[colour] = table.column(colour).to_numpy().astype(np.uint16) * 257
     for column, name, kind, _ in _EXTRA_DIMENSIONS if header.point_format.num_extra_bytes else ():
-        values = height_m / unit_m if name == _HEIGHT else table.column(column).to_numpy()
+        values = height_m / recording.height_unit_m if name == _HEIGHT else table.column(column).to_numpy()
         record[name] = np.minimum(values, np.iinfo(np.uint16).max).astype(kind) if kind == "u2" else values
     times = table.column("time")
     known = times.is_valid().to_numpy()
@@ -215,6 +230,8 @@ def _las_points(
 
 # The octree is built in branches of about `_BRANCH_POINTS`. None is smaller than a cell of the root.
 _BRANCH_POINTS, _DEEPEST_BRANCH = 250_000, 6
+# Each node starts the compressor anew, which costs as much as thousands of points; and it is one request of a viewer.
+_LEAF_POINTS = 50_000
 
 
 def write_copc(
@@ -228,14 +245,16 @@ def write_copc(
     # Only an error of this process says how to install it.
     importlib.import_module("copclib")
     header = _header(points)
+    recording = _Recording.of(points, classify, verdict)
     low, high = _round_bounds(points, header)
     depth = int(np.clip(np.ceil(0.5 * np.log2(points.rows / _BRANCH_POINTS)), 0, _DEEPEST_BRANCH))
     step = header.scales[0]
-    octree = Octree((low - header.offsets) / step, float(np.max(high - low) / step) + 1.0, depth)
+    edge = float(np.max(high - low) / step) + 1.0
+    octree = Octree((low - header.offsets) / step, edge, depth, leaf_points=_LEAF_POINTS)
     times: list[float] = []
     with TemporaryDirectory(dir=path.parent) as scratch:
-        for table in points.within(None, _COLUMNS):
-            records = _las_points(table, header, classify, _height_unit_m(points)).array
+        for table in points.within(None, recording.columns):
+            records = _las_points(table, header, recording).array
             times += [records["gps_time"].min(), records["gps_time"].max()]
             for key, some in octree.branches(records):
                 append_records(Path(scratch, f"{key}.branch"), some)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cache, cached_property
 from pathlib import Path
@@ -13,6 +14,8 @@ import shapely
 from pyproj import CRS, Transformer
 from pyproj.exceptions import ProjError
 
+from epitransfer.pipeline.core.errors import UsageError
+from epitransfer.pipeline.core.export_settings import GroundBase, parse_base
 from epitransfer.pipeline.core.geodesy.enu import is_engineering
 from epitransfer.pipeline.core.geodesy.local_grids import make_transformer
 from epitransfer.pipeline.core.geodesy.site_grid import in_map_grid
@@ -38,6 +41,7 @@ class Area:
 
     name: str
     rings: tuple[Floats, ...]  # (n, 2) corners of the outline, then of its holes
+    base: GroundBase | float = GroundBase.PLANE  # of its volume, as its file states it
 
     @cached_property
     def polygon(self) -> shapely.Polygon:
@@ -62,9 +66,21 @@ def place_outlines(
 
     With the `bounds` of the points, outlines off the map are skipped, and those without a CRS may have that of the map.
     """
-    shapes = [DrawnShape(one.name, one.polygon, one.crs, one.unit_m) for one in outlines]
+    shapes = [DrawnShape(one.name, one.polygon, one.crs, one.unit_m, properties=one.properties) for one in outlines]
     placed, skipped = place_shapes(shapes, crs, bounds)
-    return [Area(one.name, _list_rings(one.geometry)) for one in placed], skipped
+    return [Area(one.name, _list_rings(one.geometry), _read_base(one)) for one in placed], skipped
+
+
+def _read_base(outline: DrawnShape) -> GroundBase | float:
+    """From its attribute `base`, which may also mean something else."""
+    stated = next((value for name, value in outline.properties.items() if name.lower() == "base"), None)
+    if stated is None or str(stated).strip().lower() in ("", "nan"):
+        return GroundBase.PLANE
+    with suppress(UsageError):
+        if isinstance(base := parse_base(stated), GroundBase | float):
+            return base
+    say(f"warning: {outline.name}: {str(stated)[:40]!r} is no base, so a plane is used")
+    return GroundBase.PLANE
 
 
 def _list_rings(polygon: shapely.Polygon) -> tuple[Floats, ...]:
@@ -119,7 +135,7 @@ def _place(
         corners = shapely.get_coordinates(shape.geometry)
         unnamed = shape.crs is None or is_engineering(shape.crs)
         if is_local or (unnamed and shapely.intersects(extent, shape.geometry)):
-            return DrawnShape(shape.name, shape.geometry, crs)
+            return replace(shape, crs=crs, unit_m=None)
         if unnamed and np.abs(corners).max() > 180.0:
             return "its coordinates are not longitude and latitude, nor on the map, and the file names no CRS"
         try:
@@ -129,7 +145,7 @@ def _place(
         on_map = np.column_stack(to_map.transform(*corners.T))
         geometry = shapely.transform(shape.geometry, lambda _: on_map) if np.isfinite(on_map).all() else None
         if geometry and (extent is None or extent.intersects(geometry)):
-            return DrawnShape(shape.name, geometry, crs)
+            return replace(shape, geometry=geometry, crs=crs, unit_m=None)
         if shapely.contains_xy(extent, *to_map.transform(*corners.T[::-1])).any():
             return "its coordinates are swapped; the order must be longitude, latitude (or east, north)"
         if not geometry:

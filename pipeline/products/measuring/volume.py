@@ -52,6 +52,8 @@ _CELLS_PER_POINT, _CELLS, _MOST_BOX_CELLS = 10, (1_000, 20_000), 2_000_000
 _MOST_MISSING = 0.05
 # A larger share in wide gaps gets a warning.
 _MOST_FILLED = 0.25
+# An area with a larger share beside the map has no volume. So many cells along its box tell that.
+_MOST_UNKNOWN, _TRIED_CELLS = 0.25, 32
 _TILES_IN_MEMORY = 16
 _SHAPE = ("sigma_shape_m", "sigma_local_m")
 _DENSE_STEP = 50
@@ -244,28 +246,35 @@ def measure_each(
     points: PointDataset,
     areas: Sequence[Area],
     scale: ScaleErrors,
-    base: VolumeBase = GroundBase.PLANE,
+    base: VolumeBase | None = None,
     surface: Surface | None = None,
 ) -> tuple[list[Volume], list[SkippedOutline]]:
-    """The volume of each area, and the areas without one. A raster as `base` must have the CRS of the points.
+    """The volume of each area, and the areas without one. `base` replaces theirs; a raster has the CRS of the points.
 
-    Dense points count through their `surface`. Sparse ones are too far apart for cells, and are joined by triangles.
+    The `surface` says where the map ends. Dense points count through it. Sparse ones are too far apart for cells, and
+    are joined by triangles.
     """
     index, ground, work = _PointIndex(points), GroundScale(points.crs), Work()
-    surface = replace(surface or Surface.build(points, work), recent={}) if points.is_dense else None
+    if surface or points.is_dense:
+        surface = replace(surface or Surface.build(points, work), recent={})
     others = shapely.STRtree([area.polygon for area in areas])
     narrowest = _NARROWEST_M / ground.at(points.middle)[0]
     found: dict[int, Volume | SkippedOutline] = {}
     for number in sorted(range(len(areas)), key=lambda number: points.files_within(areas[number].polygon.bounds)):
         area, (low, high) = areas[number], np.reshape(areas[number].polygon.bounds, (2, 2))
+        if surface and _find_unknown_share(surface, area) > _MOST_UNKNOWN:
+            found[number] = SkippedOutline(area.name, "over a quarter of it lies where the map has no heights")
+            count_item()
+            continue
+        own_base = area.base if base is None else base
         width = max(_RING_SHARE * float(np.sqrt(np.prod(high - low))), narrowest)
-        dense = _DenseCells.around(surface, area, width) if surface else None
+        dense = _DenseCells.around(surface, area, width) if surface and points.is_dense else None
         near = index.within(low - width, high + width)
         xyz = dense.xyz if dense else near[:, :3]
         inside = area.contains(xyz[:, :2])
         ring = _ground_around(area, xyz[:, :2], inside, width, others)
         volume: Volume | str | None = None
-        needs_ground = isinstance(base, GroundBase)
+        needs_ground = isinstance(own_base, GroundBase)
         if inside.sum() >= _FEWEST_INSIDE and (ring.sum() >= _FEWEST_RING or not needs_ground):
             metres, used = ground.at(xyz[inside].mean(axis=0)), inside | ring | (not needs_ground)
             local = Area(area.name, tuple((corners - low) * metres[:2] for corners in area.rings))
@@ -273,7 +282,7 @@ def measure_each(
             site = _Site(
                 local, (xyz[used] - (*low, 0.0)) * metres, inside[used], cells, cell_m2, low, metres, dense, near[:, 3:]
             )
-            volume = _measure(points, site, base, scale)
+            volume = _measure(points, site, own_base, scale)
         if isinstance(volume, Volume):
             found[number] = replace(volume, outline_wkt=area.polygon.wkt)
         else:
@@ -282,6 +291,16 @@ def measure_each(
         count_item()
     ordered = [found[number] for number in range(len(areas))]
     return [one for one in ordered if isinstance(one, Volume)], [one for one in ordered if not isinstance(one, Volume)]
+
+
+def _find_unknown_share(surface: Surface, area: Area) -> float:
+    """Of an area, where the surface has no heights. Far points may lie there, but show no ground."""
+    west, south, east, north = box = area.polygon.bounds
+    grid = Grid.covering(box, max(east - west, north - south) / _TRIED_CELLS)
+    inside = cells_inside(grid, area.polygon)
+    if not surface.overview.touches(grid):
+        return 1.0
+    return float(np.count_nonzero(inside & ~surface.read(grid).is_known) / max(inside.sum(), 1))
 
 
 def _ground_around(area: Area, xy: Floats, inside: Bools, width: float, others: shapely.STRtree) -> Bools:

@@ -25,6 +25,7 @@ STEP_CELLS = 4.0
 """Smaller differences of height, in widths of a cell, are noise or slope; larger ones are walls."""
 REACH_CELLS = 48
 """The number of cells that `fill_surface` looks beyond a place."""
+GOOD_QUALITY = WORST_QUALITY - 1
 
 # A layer of points is at least 4 of their sigmas thick.
 _LAYER_SIGMAS = 4.0
@@ -71,9 +72,9 @@ class _CellSums:
         size, self._shape, self._sign, self._thickness = grid.rows * grid.columns, grid.shape, layer.value, thickness
         self._totals = np.full(size, -np.inf), np.zeros(size, np.int64), np.zeros((1 + values, size))
 
-    def add(self, cell: Ints, sigma: AnyArray, columns: AnyArray) -> None:
-        # The very highest or lowest point is so by chance.
-        reach = np.maximum(self._thickness, _LAYER_SIGMAS * plain(sigma))
+    def add(self, cell: Ints, sigma: AnyArray, columns: AnyArray, is_noisy: Bools | bool = True) -> None:
+        # The very highest or lowest point is so by chance. But a crown in doubt is no noise on the lawn below it.
+        reach = np.maximum(self._thickness, _LAYER_SIGMAS * plain(sigma) * is_noisy)
         _kernels().add_points(plain(cell, np.int64), plain(sigma), plain(columns), self._sign, reach, *self._totals)
 
     def average(self) -> tuple[Ints, Floats, Floats]:
@@ -82,14 +83,26 @@ class _CellSums:
         return count.reshape(self._shape), sums[0].reshape(self._shape), sums[1:].reshape(-1, *self._shape)
 
 
-def good_points(points: PointDataset, grid: Grid) -> Iterator[tuple[Ints, Floats, Floats, Floats]]:
-    """Yields the points on a grid in parts, without the worst: cell numbers, xyz, local and whole sigma of z (m)."""
+def choose_surface_quality(points: PointDataset) -> int:
+    """The worst quality that a surface uses.
+
+    An uncertain dense point, as on a crown or a narrow roof, says more than a fill. A sparse one may be an outlier.
+    """
+    return WORST_QUALITY if points.is_dense else GOOD_QUALITY
+
+
+def locate_points(
+    points: PointDataset, grid: Grid, max_quality: int = GOOD_QUALITY
+) -> Iterator[tuple[Ints, Floats, Floats, Floats, Ints]]:
+    """Yields the points on a grid in parts: cell numbers, xyz, local and whole sigma of z (m), quality."""
     for table in points.within(grid.padded(1).box, ("sigma_local_m", "sigma_z_m")):
-        good = np.flatnonzero(table.column("quality").to_numpy() < WORST_QUALITY)
+        quality = table.column("quality").to_numpy()
+        good = np.flatnonzero(quality <= max_quality)
         xyz = np.array([table.column(axis).to_numpy().take(good) for axis in "xyz"])
         cell, inside = grid.cell_numbers(xyz.T)
-        own, whole = (table.column(name).to_numpy()[good[inside]] for name in ("sigma_local_m", "sigma_z_m"))
-        yield cell, xyz.compress(inside, axis=1).T, own.astype(np.float64), whole.astype(np.float64)
+        rows = good[inside]
+        own, whole = (table.column(name).to_numpy()[rows].astype(np.float64) for name in ("sigma_local_m", "sigma_z_m"))
+        yield cell, xyz.compress(inside, axis=1).T, own, whole, quality[rows]
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,22 +119,29 @@ class PointCells:
 
     @classmethod
     def from_points(
-        cls, points: PointDataset, grid: Grid, layer: Layer = Layer.ALL, thickness_m: float = 0.0
+        cls,
+        points: PointDataset,
+        grid: Grid,
+        layer: Layer = Layer.ALL,
+        thickness_m: float = 0.0,
+        max_quality: int = GOOD_QUALITY,
     ) -> PointCells:
         """Reads only the points on the grid."""
-        return cls.of_layers(points, grid, {layer: thickness_m})[0]
+        return cls.of_layers(points, grid, {layer: thickness_m}, max_quality)[0]
 
     @classmethod
-    def of_layers(cls, points: PointDataset, grid: Grid, thicknesses_m: Mapping[Layer, float]) -> list[PointCells]:
+    def of_layers(
+        cls, points: PointDataset, grid: Grid, thicknesses_m: Mapping[Layer, float], max_quality: int = GOOD_QUALITY
+    ) -> list[PointCells]:
         """As `from_points` for each of some layers; reads the points once."""
         # From this corner on, squares keep their digits.
         units, corner = metres_per_unit(points.crs), np.array([grid.west, grid.north, points.bounds[2]])
         layers = [_CellSums(grid, 7, *one) for one in thicknesses_m.items()]
-        for cell, xyz, own, whole in good_points(points, grid):
+        for cell, xyz, own, whole, quality in locate_points(points, grid, max_quality):
             x, y, z = (xyz.T - corner[:, None]) * units[:, None]
             columns = np.array([z, z * z, x, y, own, own**2, np.maximum(whole**2 - own**2, 0.0)])
             for sums in layers:
-                sums.add(cell, own, columns)
+                sums.add(cell, own, columns, quality < WORST_QUALITY)
         return [cls._from_sums(sums, points, grid.cell * units[0], corner[2] * units[2]) for sums in layers]
 
     @classmethod

@@ -40,6 +40,7 @@ from epitransfer.pipeline.products.rasters.gridding import (
     STEP_CELLS,
     Layer,
     PointCells,
+    choose_surface_quality,
     fill_surface,
     find_wide_gaps,
     resample,
@@ -303,7 +304,9 @@ def _compute_tile(surface: Surface, window: Grid) -> Singles:
     grid, units = window.padded(REACH_CELLS + WALL_MARGIN_CELLS), metres_per_unit(points.crs)
     # The distance between the points separates walls from slopes, however small the cells are.
     cell_m = float(max(grid.cell, spacing) * units[0])
-    cells = PointCells.from_points(points, grid, Layer.HIGHEST, 0.5 * STEP_CELLS * cell_m)
+    cells = PointCells.from_points(
+        points, grid, Layer.HIGHEST, 0.5 * STEP_CELLS * cell_m, choose_surface_quality(points)
+    )
     wide_m, wide_sigma_m, common_m, floor_m, inside = (
         resample(layer, coarse.grid, grid)
         for layer in (coarse.height_m, coarse.sigma_local_m, coarse.sigma_common_m, coarse.floor_m, coarse.inside)

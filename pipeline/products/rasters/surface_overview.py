@@ -22,6 +22,7 @@ from epitransfer.pipeline.products.rasters.gridding import (
     Layer,
     PointCells,
     average_cells,
+    choose_surface_quality,
     disc,
     fill_gaps,
     fill_surface,
@@ -142,9 +143,9 @@ def _smooth_patches(agreed_m: Singles, measured_m: Singles) -> Singles:
 
 
 def _lowest_layers(points: PointDataset, grid: Grid) -> Floats:
-    """The height of the good points and its two sigmas, and the mean height of all sparse points."""
+    """The height of the usable points and its two sigmas, and the mean height of all sparse points."""
     units = metres_per_unit(points.crs)
-    cells = PointCells.from_points(points, grid, Layer.LOWEST, grid.cell * units[0])
+    cells = PointCells.from_points(points, grid, Layer.LOWEST, grid.cell * units[0], choose_surface_quality(points))
 
     def parts() -> Iterator[tuple[Ints, Floats, Floats]]:
         for xyz in map(coordinates, () if points.is_dense else points.within(grid.box, ())):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -21,7 +21,7 @@ from epitransfer.pipeline.products.report.accuracy_table import (
     tabulate_accuracy,
 )
 from epitransfer.pipeline.quality.acceptance import Acceptance
-from epitransfer.pipeline.quality.assessment import assess
+from epitransfer.pipeline.quality.assessment import Assessment, assess
 from epitransfer.pipeline.quality.remarks import find_overruled
 from epitransfer.pipeline.quality.verdict import Judgement, is_unusable, judge_run
 
@@ -79,6 +79,18 @@ def _list_verdict(judgement: Judgement, reasons: int) -> list[str]:
     return [verdict, *(f"  {text}" for text in texts or [judgement.meaning])]
 
 
+def list_advice(
+    facts: RunFacts, found: Assessment, judgement: Judgement, workflow: Path | None = None
+) -> Iterator[str]:
+    """What would make the map better, in the terms of a workflow file or else of the command."""
+    if found.within and not facts.dense and judgement.gaps and (judgement.gaps.with_points or 1.0) < _WELL_COVERED:
+        remedy = f"add [dense] to {workflow.name}" if workflow else "run again with --dense"
+        yield f"To measure more of the site, {remedy}."
+    if needs_control(facts, found):
+        keys = "control_points or reference in [refine]" if workflow else "refine.control_points or --reference"
+        yield f"To place the map better, set {keys}."
+
+
 def _compose(
     records: _Records, workflow: Path | None = None
 ) -> tuple[Judgement | None, tuple[Row, ...], list[AccuracyNote]]:
@@ -91,10 +103,5 @@ def _compose(
     notes += list_notes(facts, found)
     if overruled := find_overruled(facts):
         notes.append(AccuracyNote("Log", overruled))
-    if found.within and not facts.dense and judgement.gaps and (judgement.gaps.with_points or 1.0) < _WELL_COVERED:
-        remedy = f"add [dense] to {workflow.name}" if workflow else "run again with --dense"
-        notes.append(AccuracyNote("Advice", f"To measure more of the site, {remedy}."))
-    if needs_control(facts, found):
-        keys = "control_points or reference in [refine]" if workflow else "refine.control_points or --reference"
-        notes.append(AccuracyNote("Advice", f"To place the map better, set {keys}."))
+    notes += [AccuracyNote("Advice", text) for text in list_advice(facts, found, judgement, workflow)]
     return label_lengths((judgement, tabulate_accuracy(facts, found), notes), has_unit=found.has_unit)

@@ -19,9 +19,10 @@ from epitransfer.pipeline.products.report.figures import (
     heatmap,
     map_layout,
 )
-from epitransfer.pipeline.products.report.page import ReportTable, Section, render
+from epitransfer.pipeline.products.report.page import Section, render
 from epitransfer.pipeline.products.report.quality_checks import list_serious_issues
 from epitransfer.pipeline.products.report.summary import KeyFigure
+from epitransfer.pipeline.products.report.tables import ReportTable
 from epitransfer.pipeline.quality.assessment import QualityIssue
 from epitransfer.pipeline.quality.rounding import format_estimate
 from epitransfer.pipeline.quality.verdict import Judgement

@@ -21,4 +21,4 @@ def describe_surface_errors(run: RunData) -> Iterator[tuple[str, str]]:
         rmse_m, count = measured
         rmse = format_metres(rmse_m)
         found = f"The delivered surface (DSM) has an RMSE of {rmse} at {pluralize(count, 'checkpoint')}"
-        yield "DSM", f"{found}. The figures above are those of their marks in the photos."
+        yield "DSM", f"{found}. In the table, a figure at checkpoints is that of their marks in the photos."

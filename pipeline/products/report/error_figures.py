@@ -34,13 +34,14 @@ from epitransfer.pipeline.products.report.figures import (
     plotly_float32,
     round_up,
     sort_methods,
+    style_method,
     trace,
 )
 from epitransfer.pipeline.products.report.run_data import MapFrame, RunData, rows_by_value, sample_rows
 
 # The mean error of fewer pixels is not reliable.
 LEAST_PIXELS = 30
-_RELATIVE = "AbsRel (1)"
+_RELATIVE = "AbsRel"
 _LINE, _DOTS = "lines+markers", "markers"
 
 
@@ -62,7 +63,7 @@ def _binned_error_figure(methods: Mapping[str, Any], key: str, title: str, axis_
         bins = {_bin_label(one): one["common"] for one in entry.get(key) or []}
         full = {label: found for label, found in bins.items() if found["n"] >= LEAST_PIXELS}
         if full:
-            look = {"line": {"color": shades[name], "width": 2}, "marker": {"size": 7}}
+            look: dict[str, Any] = {"line": style_method(name, shades[name]), "marker": {"size": 5}}
             traces.append(_method_trace(name, list(full), list(full.values()), _LINE) | look)
             # The same pixels for all methods.
             spans, counts = list(bins), {label: found["n"] for label, found in bins.items() if found["n"]}
@@ -73,14 +74,14 @@ def _binned_error_figure(methods: Mapping[str, Any], key: str, title: str, axis_
     layout = layout_with_legend(
         axis(axis_title, type="category", categoryorder="array", categoryarray=spans, anchor="y2"),
         axis(_RELATIVE, rangemode="tozero", domain=[0.36, 1.0]),
-        yaxis2=axis("Pixels (1)", domain=[0.0, 0.26], rangemode="tozero"),
+        yaxis2=axis("Pixels", domain=[0.0, 0.26], rangemode="tozero"),
         barmode="group",
     )
     caption = (
         "Top: mean relative error of the pixels common to all methods. Bottom: number of these pixels. The lines skip "
         f"bins with fewer than {LEAST_PIXELS}."
     )
-    yield Figure(key.replace("_", "-"), title, caption, tuple(traces), layout, 480)
+    yield Figure(key.replace("_", "-"), title, caption, tuple(traces), layout)
 
 
 def _method_trace(method: str, x: Sequence[str], found: Sequence[Mapping[str, Any]], mode: str) -> dict[str, Any]:
@@ -98,17 +99,19 @@ def _frame_error_figure(methods: Mapping[str, Any]) -> Iterator[Figure]:
     shades = method_colours(methods)
     traces: list[dict[str, Any]] = []
     for name, entry in methods.items():
-        rows = [row for row in entry.get("per_frame") or [] if row["common"]["n"] >= LEAST_PIXELS]
+        rows = [row for row in entry.get("per_frame") or [] if row["all"]["n"] >= LEAST_PIXELS]
         if rows:
-            found = _method_trace(name, [row["frame_id"] for row in rows], [row["common"] for row in rows], _DOTS)
-            traces.append(found | {"marker": {"color": shades[name], "size": 8}, "zorder": -len(traces)})
+            found = _method_trace(name, [row["frame_id"] for row in rows], [row["all"] for row in rows], _DOTS)
+            traces.append(
+                found | {"marker": {"color": shades[name], "size": 8, "symbol": "circle-open" if traces else "circle"}}
+            )
     if not traces:
         return
     layout = layout_with_legend(
-        axis("Frame (name)", type="category", tickangle=-45, automargin=True), axis(_RELATIVE, rangemode="tozero")
+        axis("Photo", type="category", tickangle=-45, nticks=12, automargin=True), axis(_RELATIVE, rangemode="tozero")
     )
-    caption = "Mean relative error of each frame on the pixels common to all methods. Check the frames that stand out."
-    yield Figure("by-frame", "Error by frame", caption, tuple(traces), layout)
+    caption = "Mean relative error of each photo, on the pixels that the method keeps. Check those that stand out."
+    yield Figure("by-frame", "Error by photo", caption, tuple(traces), layout)
 
 
 def _identity_line(low: float, high: float) -> dict[str, Any]:
@@ -137,8 +140,8 @@ def _reliability_diagram(calibration: Mapping[str, Any], colour: str) -> Iterato
     if len(traces) == 1:
         return
     layout = layout_with_legend(
-        axis("Expected share of errors within the limit (1)", range=[0.0, 1.0]),
-        axis("Observed share (1)", range=[0.0, 1.02]),
+        axis("Expected share of errors within the limit", range=[0.0, 1.0]),
+        axis("Observed share", range=[0.0, 1.02]),
     )
     caption = (
         "On the dashed line the predicted errors (sigmas) are right. Below it they are too small, above it too large. "
@@ -161,7 +164,7 @@ def _predicted_error_figure(calibration: Mapping[str, Any], colour: str) -> Iter
     )
     log = {"type": "log", "range": [math.log10(low), math.log10(high)], "dtick": "D1"}
     layout = layout_with_legend(
-        axis("Predicted relative error, rms (1)", **log), axis("Observed relative error, rms (1)", **log)
+        axis("Predicted relative error, rms", **log), axis("Observed relative error, rms", **log)
     )
     caption = (
         "Depths grouped by their predicted relative error. Above the dashed line the real errors are larger than "
@@ -184,7 +187,7 @@ def sensitivity_figures(sensitivity: Mapping[str, Any] | None) -> list[Figure]:
         some, words = [row for row in rows if row["kind"] == kind], kind.replace("_", " ")
         layout = layout_with_legend(
             axis(f"Injected {words} error ({some[0]['unit']})"),
-            axis(f"AbsRel against {sensitivity['reference']} (1)", type="log"),
+            axis(f"AbsRel against {sensitivity['reference']}", type="log"),
         )
         traces = tuple(_sensitivity_traces(some))
         found.append(Figure(f"sensitivity-{kind}", f"Sensitivity to {words}", caption, traces, layout, 400))
@@ -264,7 +267,7 @@ def _error_histogram(errors: Sequence[DepthErrors]) -> Figure:
         published, label = one is errors[0], method_label(one.method)
         look = {
             "fill": "tozeroy" if published else "none",
-            "line": {"shape": "hvh", "color": colours[one.method], "width": 2.5 if published else 1.6},
+            "line": {"shape": "hvh", **style_method(one.method, colours[one.method])},
         }
         x, y = plotly_float32((edges[1:] + edges[:-1]) / 2.0), plotly_float32(100.0 * counts / len(one.percent))
         beyond = 100.0 * (1.0 - counts.sum() / len(one.percent))
@@ -329,7 +332,7 @@ def _image_heatmap(run: RunData, errors: Sequence[DepthErrors]) -> Figure:
         "geometry (near the epipole or the trifocal plane), a ring or a corner from the lens calibration. Empty cells "
         "have too few pixels."
     )
-    return Figure("error-image", "Errors over the image", caption, tuple(traces), layout, 500)
+    return Figure("error-image", "Errors over the image", caption, tuple(traces), layout)
 
 
 def _ground_heatmap(run: RunData, errors: Sequence[DepthErrors]) -> Figure:
@@ -348,4 +351,4 @@ def _ground_heatmap(run: RunData, errors: Sequence[DepthErrors]) -> Figure:
     layout = map_layout(ground.axes) | {"updatemenus": menus, "showlegend": False}
     unit = "m" if ground.transform is None else unit_symbols(ground.transform.crs)[0]
     caption = f"Mean depth error in cells of {cell:g} {unit}. Red: depth too large. Blue: too small. Triangles: frames."
-    return Figure("error-plan", "Errors on the ground", caption, tuple(traces), layout, 560)
+    return Figure("error-plan", "Errors on the ground", caption, tuple(traces), layout)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import html
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import cycle
 from typing import Any
@@ -24,15 +24,17 @@ class Figure:
     traces: tuple[Mapping[str, Any], ...]  # plotly traces, ready for JSON
     layout: Mapping[str, Any]  # plotly layout without colours of background, text and grid, which the page adds
     height_px: int = 420
+    is_wide: bool = False  # whether it takes the whole width of the page
 
 
 @dataclass(frozen=True, slots=True)
-class OverlayRow:
-    """Images of one frame side by side, and why this frame is shown."""
+class Picture:
+    """A figure that is one image."""
 
-    frame_id: str
-    why: str
-    panels: tuple[Figure, ...]
+    key: str
+    title: str
+    caption: str
+    uri: str
 
 
 def trace(kind: str, name: str, x: Any, y: Any, *, hover: str = "", **more: Any) -> dict[str, Any]:
@@ -59,13 +61,20 @@ def layout_with_legend(xaxis: Mapping[str, Any], yaxis: Mapping[str, Any], **mor
 LEGEND_BELOW = {"orientation": "h", "x": 0.0, "yref": "container", "y": 0.01, "yanchor": "bottom"}
 
 
+def style_method(method: str, colour: str) -> dict[str, Any]:
+    """The line of a method. That of triangulation is dashed, since it often lies on that of epipolar transfer."""
+    return {"color": colour, "width": 2, "dash": "dash"} if method == "dlt" else {"color": colour, "width": 3}
+
+
 def map_layout(axes: Sequence[str]) -> dict[str, Any]:
     """The layout of a map with equal scales; `axes` are the titles of east and north."""
     look = {"tickformat": ",.3~f", "zeroline": False}
+    # The name of the CRS is too long for a small figure.
+    east, north = (title.partition(", ")[0] for title in axes[:2])
     return {
-        "xaxis": axis(axes[0], **look),
+        "xaxis": axis(east, **look),
         # Northings have long labels.
-        "yaxis": {"title": {"text": axes[1], "standoff": 14}, "scaleanchor": "x", **look},
+        "yaxis": {"title": {"text": north, "standoff": 14}, "scaleanchor": "x", **look},
         "margin": {"t": 56},
         "modebar": {"remove": ["select2d", "lasso2d"]},
     }
@@ -110,11 +119,11 @@ _METHODS = {
     "dlt": ("Triangulation (DLT)", "#e0822b"),
     "zoedepth": ("ZoeDepth", "#2f9e77"),
     "depth-anything-v2": ("Depth Anything V2", "#b562b8"),
-    "epitransfer-lateral": ("EpiTransfer, lateral view", "#8ab4e0"),
-    "epitransfer-vertical": ("EpiTransfer, vertical view", "#5b93a8"),
+    "epitransfer-lateral": ("EpiTransfer, lateral view", "#7a5c3e"),
+    "epitransfer-vertical": ("EpiTransfer, vertical view", "#c9a227"),
 }
 FLIGHT_LINE_COLOURS = ("#2f7fd1", "#e0822b", "#2f9e77", "#b562b8", "#c9a227", "#5b93a8", "#7b86d6", "#a0703c")
-_SPARE = ("#c9a227", "#d1556b", "#7b86d6", "#8f9aa3")
+_SPARE = ("#d1556b", "#7b86d6", "#8f9aa3")
 BAD, QUIET = "#d1556b", "#8f9aa3"
 
 
@@ -151,11 +160,6 @@ def format_number(value: float | None, digits: int = 3) -> str:
 def format_percent(value: float | None) -> str:
     """A share in percent."""
     return MISSING if value is None else f"{100.0 * value:.1f} %"
-
-
-def format_interval(bounds: Sequence[float] | None, show: Callable[[float], str] = format_number) -> str:
-    """A 95 % interval in brackets; "" for None."""
-    return "" if not bounds else f" [{show(bounds[0])}, {show(bounds[1])}]"
 
 
 def format_signed(value: float | None) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import PureWindowsPath
 from typing import Any, TypeVar
@@ -34,6 +34,11 @@ def hide_folder(location: str) -> str:
 def hide_input_folders(texts: _Texts, records: Mapping[str, Mapping[str, Any]]) -> _Texts:
     """Texts, or records with texts, without the folders that hold the inputs of these stages."""
     values = (entry["value"] for record in records.values() for entry in record.get("config", {}).values())
+    return hide_folders(texts, values)
+
+
+def hide_folders(texts: _Texts, values: Iterable[object]) -> _Texts:
+    """The same for the values of some settings."""
     locations = (item for value in values for item in (value if isinstance(value, list) else [value]))
     folders = {_find_folder(location) for location in locations if isinstance(location, str)} - {""}
     if not folders:

@@ -1,4 +1,4 @@
-"""Figures of the flight: its map with frames and pairs, and a 3D view of the points."""
+"""The 3D view of the points, and the shifts of the cameras."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import numpy as np
 import pyarrow as pa
 
 from epitransfer.pipeline.core.facts import require
-from epitransfer.pipeline.core.flight import numpy_column, numpy_columns
+from epitransfer.pipeline.core.flight import numpy_columns
 from epitransfer.pipeline.core.geodesy.units import metres_per_unit, unit_symbols
-from epitransfer.pipeline.core.geometry.arrays import Bools, Bytes, Floats
+from epitransfer.pipeline.core.geometry.arrays import Bytes, Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.products.rasters.ortho.views import sample_points
@@ -32,11 +32,7 @@ from epitransfer.pipeline.products.report.figures import (
     vertical_colour_bar,
 )
 from epitransfer.pipeline.products.report.run_data import (
-    MapFrame,
     RunData,
-    control_point_places,
-    count_rejections,
-    left_out_photos,
     thin_rows,
 )
 from epitransfer.pipeline.quality.verdict import is_unusable
@@ -63,7 +59,7 @@ def _displayed(table: pa.Table) -> DisplayedPoints:
     return DisplayedPoints(numpy_columns(table, _XYZ), sigma, numpy_columns(table, _RGB).astype(np.uint8))
 
 
-def _colours_by_value(values: Floats, title: str) -> dict[str, Any]:
+def colours_by_value(values: Floats, title: str) -> dict[str, Any]:
     """`marker` entries that colour the points by a value."""
     low, high = colour_limits(values)
     return {
@@ -76,32 +72,7 @@ def _colours_by_value(values: Floats, title: str) -> dict[str, Any]:
     }
 
 
-MOST_MAP_POINTS = 6_000
-"""Largest number of points on the map."""
-
-# Largest number of rejected pairs on the map.
-_MOST_REJECTED = 5_000
-_FRAMES, _PAIRS, _REJECTED, _MARKS = "#e0822b", "#2f7fd1", "#8f9aa3", "#b562b8"
-_POSE_SIGMAS = ("sigma_east_m", "sigma_north_m", "sigma_up_m")
-# Length of the view direction lines, and of the usual error ellipse, as shares of the map size.
-_SIGHT_SHARE, _ELLIPSE_SHARE = 0.05, 0.015
-_CIRCLE = np.linspace(0.0, 2.0 * np.pi, 25)
-
-
-def flight_figure(run: RunData) -> Figure:
-    """The points from above, under the frames, pairs and control points."""
-    ground, shown = run.map_frame, subsample_points(run, MOST_MAP_POINTS)
-    traces = [*_pair_traces(run), *_frame_traces(run, shown)]
-    marks = [*_left_out_traces(run), *_control_point_traces(run)]
-    layout = map_layout(ground.axes) | {"legend": LEGEND_BELOW, "hovermode": "closest", "margin": {"t": 40, "b": 96}}
-    caption = "Drag to zoom, double-click to go back. Click on the legend to show or hide a layer."
-    if run.points is not None:
-        heights = plotly_array(np.round(shown.xyz[:, 2:], 2))
-        hover = "%{x:.2f}, %{y:.2f}, height %{customdata[0]:.2f}<extra></extra>"
-        marker = {"size": 3, **_colours_by_value(shown.xyz[:, 2], ground.axes[2])}
-        traces.insert(0, _markers("points", shown.xyz, hover, marker, customdata=heights))
-        caption = f"{len(shown.xyz):,} of {run.points.rows:,} points. {caption}"
-    return Figure("flight", "Frames, pairs and points", caption, (*traces, *marks), layout, 620)
+PHOTO_COLOUR = "#e0822b"
 
 
 def camera_shift_figures(run: RunData) -> list[Figure]:
@@ -109,124 +80,31 @@ def camera_shift_figures(run: RunData) -> list[Figure]:
     if (shifts := CameraShifts.of(run)) is None:
         return []
     adjusted, towards_logged = run.map_frame.from_enu(shifts.lines_m)
-    lines = _line_trace("to the logged position", _line_segments(adjusted, towards_logged), BAD, 0.9, 1.4)
-    marker = {"size": 8, **_colours_by_value(shifts.shift_m[:, 2], "height: adjusted - logged (m)")}
-    cameras = _markers("adjusted cameras", adjusted, "%{text}<extra></extra>", marker, text=list(shifts.frames))
+    lines = line_trace("to the logged position", line_segments(adjusted, towards_logged), BAD, 0.9, 1.4)
+    marker = {"size": 8, **colours_by_value(shifts.shift_m[:, 2], "height: adjusted - logged (m)")}
+    cameras = marker_trace("adjusted cameras", adjusted, "%{text}<extra></extra>", marker, text=list(shifts.frames))
     layout = map_layout(run.map_frame.axes) | {"legend": LEGEND_BELOW, "margin": {"t": 40, "b": 96}}
     return [
-        Figure("camera-shifts", "Logged and adjusted camera positions", shifts.caption, (lines, cameras), layout, 620)
+        Figure("camera-shifts", "Logged and adjusted camera positions", shifts.caption, (lines, cameras), layout, 480)
     ]
 
 
-def _left_out_traces(run: RunData) -> list[dict[str, Any]]:
-    photos = left_out_photos(run)
-    if not photos.num_rows:
-        return []
-    marker = {"size": 11, "symbol": "x", "color": BAD, "line": {"width": 1, "color": "#ffffff"}}
-    more = {"text": photos.column("frame_id").to_pylist(), "customdata": photos.column("problem").to_pylist()}
-    hover = "<b>%{text}</b><br>%{customdata}<extra></extra>"
-    return [_markers("photos left out", numpy_columns(photos, _XYZ), hover, marker, **more)]
-
-
-def _pair_traces(run: RunData) -> list[dict[str, Any]]:
-    centres = {name: placed.centre for name, placed in run.flight.refined_poses.items()}
-    ends = [numpy_column(run.pairs, name) for name in ("ref_frame_id", "src_frame_id")]
-    placed = np.array([one in centres and other in centres for one, other in zip(*ends, strict=True)], np.bool_)
-    selected = np.asarray(numpy_column(run.pairs, "selected"), np.bool_)
-    rejected = np.flatnonzero(placed & ~selected)
-    drawn = np.isin(np.arange(len(placed)), rejected[:: 1 + len(rejected) // _MOST_REJECTED])
-
-    def lines(which: Bools) -> Floats:
-        both = np.array([[centres[name] for name in end[which]] for end in ends]).reshape(2, -1, 3)
-        return _line_segments(*run.map_frame.from_enu(both))
-
-    return [
-        _line_trace("rejected pairs", lines(drawn), _REJECTED, 0.45, 1.0),
-        _line_trace("selected pairs", lines(placed & selected), _PAIRS, 0.8, 1.4),
-    ]
-
-
-def _line_segments(start: Floats, end: Floats) -> Floats:
+def line_segments(start: Floats, end: Floats) -> Floats:
     """(3 n, 2) start, end and gap of each line."""
     return np.stack([start, end, np.full_like(start, np.nan)], axis=1).reshape(-1, 3)[:, :2]
 
 
-def _line_trace(name: str, at: Floats, colour: str, opacity: float, width: float) -> dict[str, Any]:
+def line_trace(name: str, at: Floats, colour: str, opacity: float, width: float) -> dict[str, Any]:
+    """A line through places (n, 2) of a map; NaN is a gap."""
     look: dict[str, Any] = {"line": {"color": colour, "width": width}, "opacity": opacity, "hoverinfo": "skip"}
     x, y = (plotly_array(np.round(at[:, i], 2)) for i in range(2))
     return trace("scatter", name, x, y, mode="lines", **look)
 
 
-def _markers(name: str, at: Floats, hover: str, marker: dict[str, Any], **more: Any) -> dict[str, Any]:
+def marker_trace(name: str, at: Floats, hover: str, marker: dict[str, Any], **more: Any) -> dict[str, Any]:
+    """Markers at places (n, 2) of a map."""
     x, y = (plotly_array(np.round(at[:, i], 2)) for i in range(2))
     return trace("scatter", name, x, y, hover=hover, mode="markers", marker=marker, **more)
-
-
-def _frame_traces(run: RunData, shown: DisplayedPoints) -> list[dict[str, Any]]:
-    placed, ground = run.flight.refined_poses, run.map_frame
-    if not placed:
-        return []
-    centres = np.array([pose.centre for pose in placed.values()])
-    axes = np.array([pose.rotation[:, 2] for pose in placed.values()])
-    at = ground.from_enu(centres)
-    span = float(np.ptp(np.concatenate([at, shown.xyz])[:, :2], axis=0).max())
-    span *= 1.0 if ground.transform is None else metres_per_unit(ground.transform.crs)[0]
-    sight = _line_segments(at, ground.from_enu(centres + max(_SIGHT_SHARE * span, 0.1) * axes))
-    sigma = numpy_columns(run.poses, _POSE_SIGMAS)
-    details = np.column_stack([at[:, 2], np.hypot(sigma[:, 0], sigma[:, 1]), sigma[:, 2]])
-    marker = {"size": 5, "color": _FRAMES, "line": {"width": 1, "color": "#ffffff"}}
-    hover = (
-        "<b>%{text}</b><br>height %{customdata[0]:.2f}<br>"
-        "sigma: %{customdata[1]:.3f} m horizontal, %{customdata[2]:.3f} m vertical<extra></extra>"
-    )
-    more = {"text": list(placed), "customdata": plotly_array(np.round(details, 3))}
-    return [
-        _line_trace("view direction", sight, _FRAMES, 1.0, 1.6),
-        _ellipse_trace(run, ground, centres, span),
-        _markers("frames", at, hover, marker, **more),
-    ]
-
-
-def _ellipse_trace(run: RunData, ground: MapFrame, centres: Floats, span: float) -> dict[str, Any]:
-    """Error ellipses of the camera positions (one sigma), enlarged to be visible."""
-    covariance = np.stack(run.poses.column("cov").to_numpy()).reshape(-1, 6, 6)[:, 3:5, 3:5]
-    values, axes = np.linalg.eigh(covariance)
-    radii = np.sqrt(np.maximum(values, 0.0))
-    usual = max(float(np.median(radii[:, 1])), 1e-6)
-    scale = 10.0 ** max(0, round(np.log10(_ELLIPSE_SHARE * span / usual)))
-    rings = scale * np.einsum("nij,nj,jk->nki", axes, radii, np.stack([np.cos(_CIRCLE), np.sin(_CIRCLE)]))
-    edges = np.repeat(centres[:, None], len(_CIRCLE) + 1, axis=1)
-    edges[:, :-1, :2] += rings
-    at = ground.from_enu(edges)
-    at[:, -1] = np.nan
-    name = "position errors" if scale == 1.0 else f"position errors, {scale:,.0f} times"
-    return _line_trace(name, at.reshape(-1, 3), _MARKS, 1.0, 1.2)
-
-
-def _control_point_traces(run: RunData) -> list[dict[str, Any]]:
-    control = control_point_places(run)
-    if not control:
-        return []
-    marker = {"size": 10, "symbol": "triangle-up", "color": _MARKS, "line": {"width": 1, "color": "#ffffff"}}
-    hover = "<b>%{text}</b><extra>control points</extra>"
-    return [_markers("control points", np.array([*control.values()]), hover, marker, text=list(control))]
-
-
-def rejection_figures(run: RunData) -> list[Figure]:
-    """The number of rejected pairs by rule."""
-    rules = count_rejections(run)
-    if not rules:
-        return []
-    names, counts = list(rules)[::-1], list(rules.values())[::-1]
-    look = {"orientation": "h", "text": counts, "marker": {"color": BAD}}
-    layout = {
-        "xaxis": axis("Pairs rejected (1)", rangemode="tozero"),
-        "yaxis": axis("Rule (name)", automargin=True),
-        "showlegend": False,
-    }
-    caption = "A pair is counted at the first rule that rejects it."
-    traces = (trace("bar", "", counts, names, hover="%{y}: %{x} pairs", **look),)
-    return [Figure("rejected", "Rejected pairs by rule", caption, traces, layout, 150 + 34 * len(rules))]
 
 
 MOST_CLOUD_POINTS = 40_000
@@ -246,12 +124,12 @@ _EYE_DISTANCE, _EYE_ANGLES_RAD = 1.45, (np.radians(15.0), np.radians(50.0))
 
 def cloud_figures(run: RunData) -> list[Figure]:
     """The 3D view of the cameras and the points, the dense ones if there are any; none for a run without points."""
-    return [] if run.points is None else [_cloud_figure(run, _sample_cloud(run))]
+    return [] if run.points is None else [_cloud_figure(run, drop_stray_points(_sample_cloud(run)))]
 
 
 def model_figure(run: RunData) -> Figure:
     """The same view for a customer: the points fill it, without axes, and are seen from the side of the photos."""
-    shown = _drop_stray_points(_sample_cloud(run))
+    shown = drop_stray_points(_sample_cloud(run))
     cloud = _cloud_figure(run, shown)
     sides = np.maximum(np.ptp(shown.xyz, axis=0) * metres_per_unit(require(run.points).crs), 0.01)
     # Plotly scales a scene so that the product of its sides is 1.
@@ -265,7 +143,8 @@ def model_figure(run: RunData) -> Figure:
     return replace(cloud, title="3D model", caption=caption, traces=traces, layout=layout, height_px=540)
 
 
-def _drop_stray_points(shown: DisplayedPoints) -> DisplayedPoints:
+def drop_stray_points(shown: DisplayedPoints) -> DisplayedPoints:
+    """Without the few that lie far from the rest."""
     low, high = np.quantile(shown.xyz, _MODEL_ENDS, axis=0)
     margin = _MODEL_MARGIN * (high - low).max()
     kept = np.all((shown.xyz >= low - margin) & (shown.xyz <= high + margin), axis=1)
@@ -297,8 +176,8 @@ def _cloud_figure(run: RunData, shown: DisplayedPoints) -> Figure:
     codes = ("#" + shown.rgb.tobytes().hex(" ", 3).replace(" ", " #")).split()
     colours = {
         "photo colours": {"color": codes, "showscale": False},
-        "height": _colours_by_value(shown.xyz[:, 2], ground.axes[2]),
-        "sigma": _colours_by_value(shown.sigma_m, "sigma of the position (m)"),
+        "height": colours_by_value(shown.xyz[:, 2], ground.axes[2]),
+        "sigma": colours_by_value(shown.sigma_m, "sigma of the position (m)"),
     }
     if is_unusable(run.judgement):
         del colours["sigma"]
@@ -313,7 +192,9 @@ def _cloud_figure(run: RunData, shown: DisplayedPoints) -> Figure:
         _trace_3d("points", (shown.xyz - corner) * stretch, hover, mode="markers", marker=marker),
         _camera_trace(run, shown, corner, units),
     )
-    east, north, up = (axis(f"{name} ({unit})") for name in ("east", "north", "height"))
+    east, north, up = (axis(f"{name} ({unit})", nticks=4) for name in ("east", "north", "height"))
+    # Beside the two others, this axis is too short for any text.
+    up |= {"title": {"text": ""}, "showticklabels": False}
     view = {"eye": {"x": -1.0, "y": -1.9, "z": 1.25}, "center": {"x": 0.0, "y": 0.0, "z": -0.2}}
     layout = {
         "scene": {"aspectmode": "data", "xaxis": east, "yaxis": north, "zaxis": up, "camera": view},
@@ -326,7 +207,7 @@ def _cloud_figure(run: RunData, shown: DisplayedPoints) -> Figure:
     if ground.transform is not None:
         crs = ground.transform.crs.name
         caption += f" Add {corner[0]:,.0f} {unit} to east and {corner[1]:,.0f} {unit} to north for {crs}."
-    return Figure("cloud", "Points and cameras", caption, traces, layout, 620)
+    return Figure("cloud", "Points and cameras", caption, traces, layout, 520, is_wide=True)
 
 
 def _camera_trace(run: RunData, shown: DisplayedPoints, corner: Floats, units: Floats) -> dict[str, Any]:
@@ -337,7 +218,7 @@ def _camera_trace(run: RunData, shown: DisplayedPoints, corner: Floats, units: F
     lines = [camera_frustum(placed[name], cameras[name], _PYRAMID_SHARE * float(span * units[0])) for name in names]
     at = (ground.from_enu(np.concatenate(lines)) - corner) * units / units[0]
     text = [name for name, line in zip(names, lines, strict=True) for _ in line]
-    look = {"line": {"color": _FRAMES, "width": 2}, "text": text, "connectgaps": False}
+    look = {"line": {"color": PHOTO_COLOUR, "width": 2}, "text": text, "connectgaps": False}
     return _trace_3d("cameras", at, "%{text}<extra></extra>", mode="lines", **look)
 
 

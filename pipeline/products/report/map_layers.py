@@ -63,7 +63,7 @@ _BETTER_SHARE = 0.04  # of its cells; a photo that shows fewer of them better is
 _LEAST_SHARE = 0.25  # of the points; an orthophoto with fewer is no map of them
 _MOST_COVERAGE_CELLS = 500  # along a side
 _COVERAGE_COLOURS = ((0.0, "#c2185b"), (50.0, "#f3e9d2"), (100.0, "#1f66b0"))
-_FILLED_GREY, _MISSING_PINK = 170, (250, 205, 215)
+FILLED_GREY, _MISSING_PINK = 170, (250, 205, 215)
 # East, north, up: from the north-west, as in printed maps.
 _SUN = (-0.5, 0.5, math.sqrt(0.5))
 _Previews = dict[ImageFile, tuple[GroundView, Bytes]]
@@ -341,7 +341,7 @@ def shade_relief(colours: Bytes, is_filled: Bools, height: Singles, cell: float)
     east, south = (cv2.Sobel(height, -1, dx, 1 - dx, scale=1.0 / (8.0 * cell)) for dx in (1, 0))
     light = (_SUN[2] - _SUN[0] * east + _SUN[1] * south) / np.sqrt(1.0 + east**2 + south**2)
     brightness = cv2.merge([0.35 + 0.9 * np.maximum(light, 0.0)] * 3)
-    plain = np.where(is_filled[..., None], np.uint8(_FILLED_GREY), colours)
+    plain = np.where(is_filled[..., None], np.uint8(FILLED_GREY), colours)
     return np.asarray(cv2.multiply(plain, brightness, dtype=cv2.CV_8U), np.uint8)
 
 

@@ -159,14 +159,19 @@ function parseList(text) {
   const marks = data.points.map((_, p) => firstMarks(p).map(mark => counts(mark) ? null : mark));
   const next = { marks, checkpoints: [...state.checkpoints], otherRows: [] };
   const lines = text.split(/\r\n|\r|\n/).map((line, k) => [line.trim(), k + 1]).filter(([line]) => /^[^#]/.test(line));
+  const words = line => line.toLowerCase().split(/\s+/).join(" "), [crs] = data.head, seen = new Set();
+  if (crs && words(lines.shift()?.[0] ?? "") !== words(crs)) throw new Error(`its first line is not ${crs.slice(0, 40)}`);
   let ours = 0;
-  for (const [line, number] of lines.slice(1)) {
+  for (const [line, number] of lines) {
     const cells = line.split(line.includes("\t") ? / *\t */ : / +/).map(unquote);
     const [image, name = ""] = cells.slice(5), position = cells.slice(0, 3), pixel = cells.slice(3, 5).map(Number);
     if (/^x y z column row image\b/.test(cells.join(" "))) continue;
     if (!image || !cells.slice(0, 5).every(cell => cell && Number.isFinite(Number(cell)))) {
       throw new Error(`line ${number} is not: x y z column row image name`);
     }
+    const key = [...position.map(Number), image].join(" ");
+    if (seen.has(key)) throw new Error(`line ${number} marks ${name} in ${image} a second time`);
+    seen.add(key);
     const p = findPoint(position), plain = name.replace(CHECKPOINT, "");
     if (p < 0 && data.points.some(point => point.name.replace(CHECKPOINT, "") === plain)) {
       throw new Error(`${name} has other coordinates in line ${number}`);

@@ -78,6 +78,7 @@ def render_marks_page(
     return load_template("marks.html.jinja").render(
         data=data | {"key": digest_json(data)},
         run=run,
+        outside=marked.outside,
         survey=Path(marked.survey.where).name,
         verdict=judgement.describe() if judgement and judgement.needs_warning else "",
     )

@@ -3,11 +3,14 @@
 const COLOURS = { mark: "#ff2fb8", proposal: "#ffa51f", prediction: "#35d6ff" };
 const CLOSE_PX = 60;  // Pixels of a photo across a tile, once the point is known
 const FIRST_MARK_SHARE = 0.12;  // Of a whole photo across a tile, while the map only guesses the depth of a mark
+const GRIP_PX = 24;  // On the screen: a drag that starts this near a mark moves it
+const DOUBLE_MS = 500, DOUBLE_PX = 16;  // Between the two clicks or taps that set a mark
 const STORAGE = "epitransfer marks " + data.key;
 const byId = id => document.getElementById(id);
 
 const earlier = [];
 let fits, tiles = [], point = 0, active = 0, spanPx = CLOSE_PX, showsSigns = true, savedText = formatList();
+let grip = null, lastClick = null;  // What the pointer holds, and where it was last released
 let knownWork = null;  // As this tab has last read or written it
 let opened = null, browsed = 0;  // In an album: the photo that is shown alone, and the last such one
 
@@ -17,6 +20,9 @@ function element(tag, className, ...children) {
   made.append(...children);
   return made;
 }
+
+// The end of a name tells the photos apart, so its start is cut.
+const nameOf = view => element("span", "name photo", element("bdi", "", view.image));
 
 function tell(text) {
   byId("message").textContent = text;
@@ -57,6 +63,7 @@ function followOtherTab() {
 }
 
 function change(edit) {
+  grip = null;
   earlier.push(JSON.stringify(state));
   const before = fits[point].count;
   edit();
@@ -93,6 +100,7 @@ function formatLength(metres) {
 }
 
 function show(p, photo = null) {
+  grip = null;
   point = (p + data.points.length) % data.points.length;
   const views = data.points[point].views, best = album ? bestPhotos(point, fits[point].place) : [...views.keys()];
   opened = photo ?? (album && !best.length ? browsed : null);
@@ -103,14 +111,14 @@ function show(p, photo = null) {
   arrange();
   frame();
   update();
-  byId("points").children[point].scrollIntoView({ block: "center" });
-  byId("strip").children[active]?.scrollIntoView({ block: "nearest", inline: "center" });
+  byId("points").children[point].scrollIntoView({ block: "nearest" });
+  byId("strip").children[active]?.scrollIntoView({ block: "nearest", inline: "nearest" });
 }
 
 // The number of columns that gives the largest squares.
 function arrange() {
   const { clientWidth, clientHeight } = byId("views");
-  const side = columns => Math.min(clientWidth / columns, clientHeight / Math.ceil(tiles.length / columns) - 24);
+  const side = columns => Math.min(clientWidth / columns, clientHeight / Math.ceil(tiles.length / columns) - 38);
   byId("views").style.gridTemplateColumns = `repeat(${opened === null ? [2, 3, 4, 5, 6].reduce((a, b) => side(b) > side(a) ? b : a) : 1}, 1fr)`;
 }
 
@@ -161,30 +169,18 @@ function pixelAt(tile, event) {
 
 function makeTile(view, v) {
   const canvas = element("canvas", ""), status = element("span", ""), picture = new Image();
-  const figure = element("figure", "", canvas, element("figcaption", "", element("span", "name grow", view.image), status));
+  const figure = element("figure", "", canvas, element("figcaption", "", nameOf(view), status));
   const tile = { view, v, canvas, status, picture, figure, place: shows(view, fits[point].place) && fits[point].place };
   picture.onload = () => tiles.includes(tile) && draw(tile);
   picture.src = album ? view.files[1] : "data:image/jpeg;base64," + view.jpeg;
-  let grip = null;
-  canvas.onpointerdown = event => {
-    if (event.button) return;
-    grip = { pixel: pixelAt(tile, event), screen: [event.clientX, event.clientY], moved: false };
-    canvas.setPointerCapture(event.pointerId);
-  };
-  canvas.onpointermove = event => {
-    if (!grip || !(grip.moved ||= distance(grip.screen, [event.clientX, event.clientY]) > 4)) return;
-    tile.middle = plus(tile.middle, minus(grip.pixel, pixelAt(tile, event)));
-    draw(tile);
-  };
-  canvas.onpointerup = () => {
-    if (grip && !grip.moved) setMark(v, grip.pixel);
-    grip = null;
-  };
-  canvas.oncontextmenu = event => {
-    event.preventDefault();
+  figure.onpointerdown = () => {
     active = v;
-    reject([v]);
+    update();
   };
+  canvas.onpointerdown = event => event.button || takeHold(tile, event);
+  canvas.onpointermove = drag;
+  canvas.onpointerup = release;
+  canvas.onpointercancel = letGo;
   canvas.onwheel = event => {
     event.preventDefault();
     const before = pixelAt(tile, event);
@@ -193,6 +189,38 @@ function makeTile(view, v) {
     draw(tile);
   };
   return tile;
+}
+
+function takeHold(tile, event) {
+  const pixel = pixelAt(tile, event), mark = state.marks[point][tile.v], { a, b } = placement(tile);
+  const isOnMark = mark && showsSigns && distance(pixel, mark.pixel) * Math.hypot(a, b) < GRIP_PX;
+  grip = { tile, pixel, screen: [event.clientX, event.clientY], hasMoved: false, markPixel: isOnMark ? mark.pixel : null };
+  tile.canvas.setPointerCapture(event.pointerId);
+}
+
+// Moves a mark if it holds one, and else the photo.
+function drag(event) {
+  if (!grip || !(grip.hasMoved ||= distance(grip.screen, [event.clientX, event.clientY]) > 4)) return;
+  const { tile } = grip, way = minus(pixelAt(tile, event), grip.pixel);
+  if (grip.markPixel) grip.markPixel = plus(state.marks[point][tile.v].pixel, way);
+  else tile.middle = minus(tile.middle, way);
+  draw(tile);
+}
+
+// One click only chooses the photo. A finger gives no event for a double click.
+function release({ timeStamp }) {
+  if (!grip) return;
+  const { tile, pixel, screen, hasMoved, markPixel } = grip;
+  const isSecond = lastClick?.tile === tile && timeStamp - lastClick.timeStamp < DOUBLE_MS && distance(screen, lastClick.screen) < DOUBLE_PX;
+  const wanted = hasMoved ? markPixel : isSecond && pixel;
+  lastClick = hasMoved || isSecond ? null : { tile, screen, timeStamp };
+  letGo();
+  if (wanted) setMark(tile.v, wanted);
+}
+
+function letGo() {
+  grip = null;
+  tiles.forEach(draw);
 }
 
 function zoom(factor) {
@@ -239,7 +267,7 @@ function draw(tile) {
     stroke(COLOURS.prediction, `M${predicted.x - r} ${predicted.y} a${r} ${r} 0 0 0 ${2 * r} 0 a${r} ${r} 0 0 0 ${-2 * r} 0`);
   }
   if (!mark) return;
-  const { x, y } = at(mark.pixel);
+  const { x, y } = at((grip?.tile === tile && grip.markPixel) || mark.pixel);
   if (counts(mark)) stroke(COLOURS.mark, `M${x - 52} ${y} h22 m28.5 0 h3 m28.5 0 h22 M${x} ${y - 52} v22 m0 28.5 v3 m0 28.5 v22`);
   else stroke(COLOURS.proposal, `M${x - 46} ${y} l46 -46 l46 46 l-46 46 z m44.5 0 h3 m-1.5 -1.5 v3`);
 }
@@ -263,8 +291,8 @@ function update() {
     return row;
   }));
   const isAsFound = JSON.stringify(marks) === JSON.stringify(firstMarks(point));
-  const look = album && !fit.place ? "find the point in the photos, zoom in and click it" : "click the point in one photo";
-  const start = marks.some(Boolean) ? "accept it, or click the point" : look;
+  const look = album && !fit.place ? "find the point in the photos, zoom in and double-click it" : "double-click the point in one photo";
+  const start = marks.some(Boolean) ? "accept it, or double-click the point" : look;
   const advice = !fit.agree ? "the marks do not show the same place" : [start, "mark it in a second photo"][fit.count];
   byId("name").textContent = pointName(point);
   byId("note").textContent = [isAsFound ? data.points[point].note : "changed by you", tiles.length && advice, album && describePlacing()].filter(Boolean).join(" · ");
@@ -360,7 +388,7 @@ const KEYS = {
   a: all => { accept(all ? allViews() : [active]); if (!all) step(1); },
   x: all => { reject(all ? allViews() : [active]); if (!all) step(1); },
   arrowleft: () => step(-1), arrowright: () => step(1), arrowup: () => show(point - 1), arrowdown: () => show(point + 1),
-  n: nextToCheck, c: toggleCheckpoint, u: undo, s: save,
+  escape: () => { letGo(); tell(""); }, n: nextToCheck, c: toggleCheckpoint, u: undo, s: save,
   h: () => { showsSigns = !showsSigns; tiles.forEach(draw); },
   "+": () => zoom(0.7), "=": () => zoom(0.7), "-": () => zoom(1 / 0.7),
 };
@@ -382,7 +410,7 @@ byId("file").onchange = event => openList(event.target.files[0]);
 byId("best").onclick = () => show(point);
 byId("strip").hidden = byId("best").hidden = !album;
 byId("strip").replaceChildren(...(album?.photos ?? []).map((view, v) => Object.assign(
-  element("button", "", Object.assign(new Image(), { loading: "lazy", alt: "", src: view.files[1] }), view.image),
+  element("button", "", Object.assign(new Image(), { loading: "lazy", alt: "", src: view.files[1] }), nameOf(view)),
   { title: view.image, onclick: () => show(point, v) })));
 new ResizeObserver(() => { arrange(); tiles.forEach(draw); }).observe(byId("views"));
 

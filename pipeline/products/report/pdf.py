@@ -27,14 +27,6 @@ from epitransfer.pipeline.products.report.figures import MISSING, format_number
 from epitransfer.pipeline.products.report.folders import hide_input_folders
 from epitransfer.pipeline.products.report.letterhead import Letterhead
 from epitransfer.pipeline.products.report.map_layers import MapLayer, SurfaceLayer, build_map_layers
-from epitransfer.pipeline.products.report.page import (
-    ReportTable,
-    camera_shift_tables,
-    control_tables,
-    group_tables,
-    lens_tables,
-    list_checkpoint_tables,
-)
 from epitransfer.pipeline.products.report.print_maps import clip_layer, draw_points, enlarge_layer, write_print_map
 from epitransfer.pipeline.products.report.quality_checks import SERIOUS, WARNING_OF
 from epitransfer.pipeline.products.report.run_data import (
@@ -44,6 +36,14 @@ from epitransfer.pipeline.products.report.run_data import (
     delivered_checkpoints,
 )
 from epitransfer.pipeline.products.report.summary import Numbers, Overview, build_overview, path_lines, report_numbers
+from epitransfer.pipeline.products.report.tables import (
+    ReportTable,
+    camera_shift_tables,
+    control_tables,
+    group_tables,
+    lens_tables,
+    list_checkpoint_tables,
+)
 from epitransfer.pipeline.quality.findings import FINDINGS
 from epitransfer.pipeline.quality.verdict import Judgement, acceptance_lines, is_unusable, maker_lines
 

@@ -64,7 +64,8 @@ def list_serious_issues(judgement: Judgement | None) -> list[QualityIssue]:
     return [QualityIssue(str(one.doubt), SERIOUS, one.sentence) for one in (judgement.reasons if judgement else ())]
 
 
-def _stage_warnings(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
+def list_stage_warnings(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
+    """Those of the last stage first."""
     for stage, record in reversed([*run.records.items()]):
         for text in map(hide_quotations, record.get("warnings", [])):
             yield QualityIssue(WARNING_OF + stage, CAUTION, text[:1].upper() + text[1:])
@@ -77,4 +78,4 @@ def _list_remarks(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
     yield from assess(run.recorded, numbers.get("checkpoints")).remarks
 
 
-RULES: Sequence[Callable[[RunData, Numbers], Iterator[QualityIssue]]] = (_list_remarks, _stage_warnings)
+RULES: Sequence[Callable[[RunData, Numbers], Iterator[QualityIssue]]] = (_list_remarks, list_stage_warnings)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -25,8 +24,10 @@ from epitransfer.pipeline.core.geodesy.enu import LOCAL_WORLD
 from epitransfer.pipeline.core.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_datum
 from epitransfer.pipeline.core.geodesy.units import metres_per_unit, unit_symbols
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
+from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.core.points.tiling import USUAL_TILE_M, choose_tile_size
+from epitransfer.pipeline.core.stop import RunStop
 from epitransfer.pipeline.inputs.images.image_files import image_files
 from epitransfer.pipeline.products.rasters.ortho.views import mapped_frames, sample_points
 from epitransfer.pipeline.products.rasters.surface import Surface
@@ -35,7 +36,7 @@ from epitransfer.pipeline.quality.accept_limits import AcceptConfig
 from epitransfer.pipeline.quality.acceptance import Acceptance
 from epitransfer.pipeline.quality.checkpoints import find_far_checkpoints, label_far_checkpoints
 from epitransfer.pipeline.quality.verdict import Judgement, judge_run
-from epitransfer.schemas import POINTS
+from epitransfer.schemas import POINTS, TABLES
 
 
 @dataclass(frozen=True)
@@ -51,6 +52,8 @@ class RunData:
     overlays: Sequence[Overlay] = ()
     accept: AcceptConfig | None = None
     acceptance: Acceptance | None = None  # the result of these limits
+    stop: RunStop | None = None
+    given_offset_s: float = 0.0  # `ingest.clock_offset_s`
 
     @cached_property
     def recorded(self) -> RunFacts:
@@ -70,13 +73,18 @@ class RunData:
 
     @cached_property
     def poses(self) -> pa.Table:
-        """The refined poses."""
+        """The refined poses; none before `refine`."""
         return self._table("poses")
 
     @cached_property
     def cameras(self) -> pa.Table:
-        """The refined cameras."""
-        return self._table("refined_cameras")
+        """The refined cameras; before `refine`, the given ones."""
+        return self._table("refined_cameras" if "refined_cameras" in self.paths else "cameras")
+
+    @cached_property
+    def timeline(self) -> pa.Table:
+        """The photos and logs as they were read; empty in runs of earlier versions."""
+        return self._optional_table("timeline")
 
     @cached_property
     def pairs(self) -> pa.Table:
@@ -104,6 +112,19 @@ class RunData:
         return Flight.from_tables({"frames": self.frames, "refined_cameras": self.cameras, "poses": self.poses})
 
     @cached_property
+    def oriented(self) -> Flight:
+        """The usable frames as `pair` has seen them; use its `start_poses` and `start_cameras`."""
+        cameras = self._optional_table("cameras")
+        flight = Flight.from_tables({"frames": self.frames, "cameras": cameras if cameras.num_rows else self.cameras})
+        first = map(self._optional_table, ("first_poses", "first_cameras", "tie_points"))
+        return flight.with_first_poses(self.frames, *first)
+
+    @cached_property
+    def best_poses(self) -> Mapping[str, CameraPose]:
+        """Of each usable frame: the refined one, or else the first."""
+        return {**self.oriented.start_poses(), **self.flight.refined_poses}
+
+    @cached_property
     def images(self) -> dict[str, ImageFile]:
         """The image of every usable frame, by frame_id."""
         root = self.recorded.ingest.photo_root or ""
@@ -112,7 +133,7 @@ class RunData:
     @property
     def cache(self) -> Path:
         """The cache of the run, with the previews of its photos."""
-        return find_cache(self.paths.get("images", self.paths["frames"]).parent.absolute())
+        return find_cache((self.paths.get("images") or self.paths["frames"]).parent.absolute())
 
     @cached_property
     def points(self) -> PointDataset | None:
@@ -176,7 +197,12 @@ class RunData:
         return bool(self.records.get(stage, {}).get("config", {}).get(key, {}).get("from", "default") == "default")
 
     def _table(self, name: str) -> pa.Table:
-        return read_table(self.paths[name], name)
+        """An empty one if its stage has not run."""
+        return read_table(self.paths[name], name) if name in self.paths else TABLES[name].empty_table()
+
+    def _optional_table(self, name: str) -> pa.Table:
+        """Also empty if it is gone."""
+        return self._table(name) if self.paths.get(name, Path()).is_file() else TABLES[name].empty_table()
 
     def _object(self, folder: str, name: str) -> dict[str, Any] | None:
         """The object of a JSON file; None if its stage did not run."""
@@ -210,7 +236,6 @@ def rows_by_value(table: pa.Table, name: str) -> dict[str, Ints]:
 
 # Cells with a point count as covered area. Their size in a usual scene, and in a room whose size was not recorded.
 CELL_M, ROOM_CELL_M = 2.0, 0.25
-_REASON = re.compile(r"(?P<what>\D+?) \S+ (?:(?P<unit>\w+), )?(?P<side>above|below) (?P<limit>\S+)")
 _POINT_COLUMNS = (
     "sigma_x_m", "sigma_y_m", "sigma_z_m", "sigma_local_m", "depth_m", "u", "v", "frame_id", "n_pairs",
     "red", "green", "blue", "sigma_shape_m",
@@ -218,18 +243,6 @@ _POINT_COLUMNS = (
 _MOST_SAMPLED = 200_000
 # Enough for quantiles that are good to 0.5 %.
 _MOST_RANKED = 20_000
-
-
-def count_rejections(run: RunData) -> dict[str, int]:
-    """The number of pairs that each rule rejected, in descending order."""
-    rules = sorted(rejection_rule(reason) for reason in run.pairs.column("reason").to_pylist() if reason)
-    return dict(Counter(rules).most_common())
-
-
-def rejection_rule(reason: str) -> str:
-    """The rule in a pair's reason: "baseline above 16 m" for "baseline 20.1 m, above 16"."""
-    found = _REASON.fullmatch(reason)
-    return f"{found['what']} {found['side']} {found['limit']} {found['unit'] or ''}".strip() if found else reason
 
 
 def count_depths_by_reason(run: RunData) -> dict[str, dict[str, int]]:
@@ -308,7 +321,8 @@ def left_out_photos(run: RunData) -> pa.Table:
     logged = numpy_columns(run.frames, ("east_m", "north_m", "up_m"))
     names, problems = (run.frames.column(name).to_pylist() for name in ("frame_id", "problem"))
     later = dict(zip(*(run.poses.column(name).to_pylist() for name in ("frame_id", "problem")), strict=True))
-    rows = np.flatnonzero(np.isfinite(logged).all(axis=1) & ~np.isin(names, run.mapped))
+    used = run.mapped if "depths" in run.paths else list(run.best_poses)
+    rows = np.flatnonzero(np.isfinite(logged).all(axis=1) & ~np.isin(names, used))
     poses = run.flight.refined_poses
     centres = np.array([poses[names[row]].centre if names[row] in poses else logged[row] for row in rows])
     at = run.map_frame.from_enu(centres) if len(rows) else np.empty((0, 3))

@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 from epitransfer.pipeline.core.facts import MapRegistration, TileState
 from epitransfer.pipeline.core.progress import format_duration, format_length, list_first, pluralize
 from epitransfer.pipeline.inputs.readers.files import as_list
-from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
+from epitransfer.pipeline.products.report.accuracy_statement import list_advice
 from epitransfer.pipeline.products.report.accuracy_table import LEGEND, Row, list_notes, tabulate_accuracy
 from epitransfer.pipeline.products.report.delivered_heights import describe_surface_errors
 from epitransfer.pipeline.products.report.figures import (
@@ -37,6 +37,7 @@ from epitransfer.pipeline.products.report.run_data import (
 from epitransfer.pipeline.quality.assessment import assess
 from epitransfer.pipeline.quality.findings import FINDINGS, Doubt
 from epitransfer.pipeline.quality.registration_words import describe_registration
+from epitransfer.pipeline.quality.score_bases import Basis, choose_leading_basis, split_bases
 from epitransfer.pipeline.quality.verdict import Judgement, Verdict, is_unusable
 
 _INPUTS = {
@@ -134,6 +135,10 @@ def _overview_lines(numbers: Numbers, area_m2: float) -> Iterator[Line]:
         yield "Coordinate system", flown["crs"]
 
 
+SITE_LINES = ("Area", "Flown on", "Resolution (GSD)", "Coordinate system")
+"""Those of an overview that the page shows below its title."""
+
+
 def headline(numbers: Numbers) -> list[KeyFigure]:
     """The most important numbers."""
     flown, points, good = numbers["flown"], numbers["came_out"]["points"], numbers["how_good"]
@@ -152,13 +157,14 @@ def _list_depth_cards(good: Mapping[str, Any]) -> list[KeyFigure]:
     """The error of the depths without the shift of the map, if that is known; and the test of their sigmas."""
     method = good["calibration"]["method"]
     truth = good["truth"] or {}
-    leading = good.get("registered") or good
+    basis = choose_leading_basis(good)
+    bases = split_bases(good)
+    leading, delivered = bases[basis], bases[Basis.DELIVERED]
     errors = leading["methods"][method]["all"]
-    delivered = good.get("without_control") or good
     shift = " · without the height of the whole map" if truth.get("height_removed_m") else ""
     if leading is not delivered:
-        shift = f" · {_WITHOUT_SHIFT}"
-    detail = f"RMSE {format_number(errors['rmse'])} m · {format_number(errors['n'])} pixels{shift}"
+        shift = f" · {basis}: {_WITHOUT_SHIFT}"
+    detail = f"RMSE {format_number(errors['rmse'])} m · {format_number(errors['n'])} pixels{shift or ' · as delivered'}"
     if shift and (hidden := truth.get("shared_depth_sigma")):
         detail += f", and so without the error that all depths share (predicted: {_format_error(hidden)})"
     if leading is not delivered and not truth.get("height_removed_m"):
@@ -270,13 +276,14 @@ def _coverage_lines(good: Mapping[str, Any]) -> Iterator[Line]:
 def _comparison(good: Mapping[str, Any]) -> Iterator[Line]:
     """Whether the published method differs significantly from the best other one."""
     own = good["calibration"]["method"]
-    trained = [name for name in sort_methods(good["methods"]) if name not in good["untrained"]]
-    errors = {name: good["methods"][name]["common"] for name in trained}
+    basis = choose_leading_basis(good)
+    methods = split_bases(good)[basis]["methods"]
+    errors = {name: methods[name]["common"] for name in sort_methods(methods) if name not in good["untrained"]}
     others = [name for name, found in errors.items() if name != own and found["abs_rel"] is not None]
     if own not in errors or errors[own]["abs_rel"] is None or not others:
         return
     rival = min(others, key=lambda name: errors[name]["abs_rel"])
-    mine, theirs = (find_interval(good["methods"][name], "common", "abs_rel") for name in (own, rival))
+    mine, theirs = (find_interval(methods[name], "common", "abs_rel") for name in (own, rival))
     if not mine or not theirs:
         verdict = "too few frames to compare"
     elif mine[0] <= theirs[1] and theirs[0] <= mine[1]:
@@ -284,7 +291,7 @@ def _comparison(good: Mapping[str, Any]) -> Iterator[Line]:
     else:
         verdict = "better" if errors[own]["abs_rel"] < errors[rival]["abs_rel"] else "worse"
     names = f"{method_label(own)} compared with {method_label(rival)}"
-    yield names, f"{verdict} ({format_number(errors[own]['n'])} common pixels)"
+    yield names, f"{verdict} ({format_number(errors[own]['n'])} common pixels, {basis})"
 
 
 def find_interval(method: Mapping[str, Any], pixels: str, metric: str) -> Sequence[float] | None:
@@ -322,8 +329,8 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
         "accuracy": [*describe_surface_errors(run), *((one.label, one.text) for one in notes if not one.is_detail)],
         "details": [(one.label, one.text) for one in notes if one.is_detail],
     }  # fmt: skip
-    answer = describe_accuracy(run.records, run.judgement.acceptance if run.judgement else None)
-    numbers = {**found, "answer": answer, "distrust": find_issues(run, found)}
+    advice = " ".join(list_advice(run.recorded, assessment, run.judgement)) if run.judgement else ""
+    numbers = {**found, "advice": advice, "distrust": find_issues(run, found)}
     return hide_input_folders(numbers, run.records)
 
 

@@ -1,8 +1,7 @@
 // The points in 3D: their colours, the values of a point, and the distance between two.
 "use strict";
 
-// `page` has the functions `say`, `show` and `showLegend` of web_map.js.
-async function openCloud(element, map, page) {
+async function openCloud(element, map) {
   const { cloud, metres_per_unit: metres } = site, { range, clip, median } = Geometry;
   const HINT = "Drag to turn. Drag with Shift or two fingers to move. Click a point for its values, and another for their distance.";
   const NO_VALUE = [84, 89, 95];
@@ -12,9 +11,9 @@ async function openCloud(element, map, page) {
   const toMetres = (steps) => steps / cloud.steps_per_m;
   const note = (text) => Object.assign(document.createElement("small"), { textContent: text });
 
-  // A function from values to the colours of a legend; `scale` is one in which its colours are evenly spaced.
-  function followLegend({ limits, stops }, scale = (value) => value) {
-    const low = scale(limits[0]), high = scale(limits.at(-1));
+  // A function from values to the colours of a legend.
+  function followLegend({ limits, stops, is_logarithmic: isLogarithmic }) {
+    const scale = isLogarithmic ? Math.log : (value) => value, low = scale(limits[0]), high = scale(limits.at(-1));
     const colours = range(256).map((level) => {
       const at = (level / 255) * (stops.length - 1), [before, after] = [stops[Math.floor(at)], stops[Math.ceil(at)]];
       return before.map((one, k) => Math.round(one + (at % 1) * (after[k] - one)));
@@ -34,7 +33,7 @@ async function openCloud(element, map, page) {
       return (row) => colours.get(points.class[row]);
     },
     sigma(points, { legend }) {
-      const colourOf = followLegend(legend, Math.log);
+      const colourOf = followLegend(legend);
       return (row) => colourOf(toMetres(points.sigma_local[row]));
     },
     distance(points, { legend }) {
@@ -77,7 +76,7 @@ async function openCloud(element, map, page) {
 
   function showLegend() {
     const { legend, classes: named, caption } = colouring();
-    page.showLegend([colouring()]);
+    Panel.showLegend([colouring()]);
     if (!legend && !named) document.getElementById("legend").append(note(caption));
   }
 
@@ -86,8 +85,8 @@ async function openCloud(element, map, page) {
   function update() {
     const now = chosen;
     showLegend();
-    page.say(now.length ? "" : HINT);
-    page.show(async () => {
+    Panel.say(now.length ? "" : HINT);
+    Panel.show(async () => {
       const points = await Promise.all(now);
       if (now === chosen) view.mark(points.map((point) => point.position));
       if (!points.length) return [note(`${Units.format(cloud.count, 0)} ${cloud.is_dense ? "dense" : "sparse"} points.`)];
@@ -102,7 +101,7 @@ async function openCloud(element, map, page) {
   }
 
   await octree.load(octree.root);
-  const view = openCloudView(element, octree, { spacingM: cloud.spacing * metres[0], paint, onPick, onError: (error) => page.say(error.message) });
+  const view = openCloudView(element, octree, { spacingM: cloud.spacing * metres[0], paint, onPick, onError: Panel.complain });
   select.onchange = () => { view.repaint(); showLegend(); };
 
   // Shows what the map shows, from the south.

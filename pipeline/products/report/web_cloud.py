@@ -241,8 +241,10 @@ def _list_colourings(sample: AnyArray, codes: set[int], points: PointDataset, re
         colourings.append({"key": "class", "name": "Class", "classes": named, "caption": caption})
     if "sigma_local" in (sample.dtype.names or ()):
         low, high = colour_limits(np.log(sample["sigma_local"].clip(min=1) / _STEPS_PER_M))
-        legend = describe_scale("own vertical sigma (m)", (math.exp(low), math.exp(high)), SEQUENTIAL_COLORMAP, 1.0)
-        caption = "Without what neighbours share. The colours follow its logarithm."
+        legend = describe_scale(
+            "own vertical sigma (m)", (math.exp(low), math.exp(high)), SEQUENTIAL_COLORMAP, 1.0, is_logarithmic=True
+        )
+        caption = "Without what neighbours share."
         colourings.append({"key": "sigma", "name": "Sigma", "legend": legend, "caption": caption})
     if recorder.lidar and (known := sample["distance"][sample["has_distance"] > 0]).size:
         colourings.append(_describe_distances(known / _STEPS_PER_M, is_tied=recorder.lidar.is_tied))

@@ -35,6 +35,18 @@ const Geometry = (() => {
     return inside;
   }
 
+  // A place well inside a polygon: the middle of its widest part on one of a few lines from west to east.
+  function findInside(rings) {
+    const [, south, , north] = bounds(rings[0]);
+    const spans = [0.5, 0.3, 0.7].flatMap((share, rank) => {
+      const y = south + share * (north - south), crossed = rings.flatMap(edges).filter(([a, b]) => a[1] > y !== b[1] > y);
+      const xs = crossed.map(([a, b]) => between(a, b, (y - a[1]) / (b[1] - a[1]))[0]).sort((a, b) => a - b);
+      // The middle line wins unless another is twice as wide.
+      return range(xs.length / 2).map((k) => ({ width: (xs[2 * k + 1] - xs[2 * k]) / (rank ? 2 : 1), at: [(xs[2 * k] + xs[2 * k + 1]) / 2, y] }));
+    });
+    return sortedBy(spans, ({ width }) => -width)[0].at;
+  }
+
   function distanceToEdge([a, b], point) {
     const along = ((point[0] - a[0]) * (b[0] - a[0]) + (point[1] - a[1]) * (b[1] - a[1])) / distance(a, b) ** 2;
     return distance(point, between(a, b, clip(along || 0, 0, 1)));
@@ -140,6 +152,6 @@ const Geometry = (() => {
 
   return {
     range, sum, least, most, clip, mean, squares, quantile, median, sortedBy, distance, between, middle, bounds, edges,
-    signedArea, area, contains, distanceToEdge, crosses, neighbours, fitPlane, triangulate, hilbertIndex,
+    signedArea, area, contains, findInside, distanceToEdge, crosses, neighbours, fitPlane, triangulate, hilbertIndex,
   };
 })();

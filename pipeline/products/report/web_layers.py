@@ -46,7 +46,7 @@ _STEPS_PER_M = 1024
 _MOST_VALUES = 60_000
 # The same in a folder. They are rounded, since a click shows two decimals.
 _MOST_SITE_VALUES, _STEPS_PER_VALUE = 2_000_000, 256
-_Read = Callable[[Grid], AnyArray]  # the values on any grid; NaN for none
+_Read = Callable[[Grid], AnyArray]  # the values on any grid, NaN for none; a second band may be 1 where they are filled
 _DrawLayer = Callable[[Grid], tuple[Bytes, Bools]]  # the colours on any grid, and which cells have one
 
 Painter = Callable[[AnyArray], Bytes]
@@ -108,10 +108,7 @@ class WebLayers:
         layer = replace(layer, grid=grid, values=sample)
         if layer.colours == INDEX_COLOURS:
             layer = replace(layer, colours=spread_index_colours(sample))
-        return self.write_read(key, layer, partial(_read_window, path))
-
-    def write_read(self, key: str, layer: MapLayer, read: _Read) -> Entry:
-        """Values on the grid of a layer, in its colours."""
+        read = partial(_read_window, path)
         draw = partial(_draw_values, read, make_painter(layer))
         return self.write_layer(key, layer.grid, draw, read) | describe_legend(layer)
 
@@ -155,7 +152,7 @@ class WebLayers:
         caption = "Grey is a wide gap that was filled. It may hide a tree or a roof."
         legends = {"surface": describe_legend(heights) | {"caption": caption}}
         if with_sigmas:
-            legends["sigma"] = describe_legend(sigmas, math.exp)
+            legends["sigma"] = describe_legend(sigmas, is_logarithmic=True)
         draw = partial(
             _draw_surface, surface, self.area, make_painter(heights), make_painter(sigmas) if with_sigmas else None
         )
@@ -292,7 +289,8 @@ def _draw_inside(draw: _DrawLayer, area: shapely.Geometry | None, tile: Grid) ->
 def _pack_values(read: _Read, area: shapely.Geometry | None, window: Grid) -> bytes | None:
     values = np.where(cells_inside(window, area), read(window), np.nan)
     rounded = np.round(values * _STEPS_PER_VALUE) / _STEPS_PER_VALUE
-    return compress_data(rounded.astype("<f4").tobytes()) if np.isfinite(values).any() else None
+    has_values = np.isfinite(values.reshape(-1, *window.shape)[0]).any()
+    return compress_data(rounded.astype("<f4").tobytes()) if has_values else None
 
 
 def _draw_surface(
@@ -358,14 +356,23 @@ def _with_alpha(colours: AnyArray, shown: Bools) -> AnyArray:
     return np.asarray(cv2.copyTo(picture, shown.view(np.uint8)))
 
 
-def describe_legend(layer: MapLayer, shown: Callable[[float], float] = float) -> Entry:
-    """The name and the legend of a layer; `shown` converts the values at its ends."""
-    limits, scale = layer.colour_scale
-    legend = describe_scale(layer.quantity, [*map(shown, limits)], scale, layer.unit_m)
-    return {"name": layer.name, "legend": legend, "caption": layer.caption}
+def describe_legend(layer: MapLayer, *, is_logarithmic: bool = False) -> Entry:
+    """The name and the legend of a layer, whose values may be logarithms."""
+    (low, high), scale = layer.colour_scale
+    is_open = (True, True)
+    if layer.colours and layer.values is not None:
+        is_open = bool(np.any(layer.values < low)), bool(np.any(layer.values > high))
+    limits = (math.exp(low), math.exp(high)) if is_logarithmic else (float(low), float(high))
+    legend = describe_scale(layer.quantity, limits, scale, layer.unit_m, is_logarithmic=is_logarithmic)
+    return {"name": layer.name, "legend": legend | {"is_open": is_open}, "caption": layer.caption}
 
 
-def describe_scale(quantity: str, limits: Sequence[float], scale: Bytes, unit_m: float | None) -> Entry:
-    """A legend with the colours (256, 3) from the first of its limits to the last."""
+def describe_scale(
+    quantity: str, limits: Sequence[float], scale: Bytes, unit_m: float | None, *, is_logarithmic: bool = False
+) -> Entry:
+    """A legend with the colours (256, 3) from the first of its limits to the last. Values go on beyond both."""
     stops = scale[np.linspace(0, 255, 16).astype(int)].tolist()
-    return {"quantity": quantity, "limits": list(limits), "stops": stops, "unit_m": unit_m}
+    return {
+        "quantity": quantity, "limits": list(limits), "stops": stops, "unit_m": unit_m,
+        "is_logarithmic": is_logarithmic, "is_open": (True, True),
+    }  # fmt: skip

@@ -62,7 +62,9 @@ function addLines(map) {
 
   async function showContours() {
     const chosen = chooseContours();
-    contourButton.title = `Every ${chosen.interval}. Dashed where the ground was not seen`;
+    const legend = document.getElementById("contour-legend");
+    legend.textContent = `Contours of the ground, every ${chosen.interval}. Dashed where it was not seen.`;
+    legend.hidden = !isOn(contourButton);
     const lines = isOn(contourButton) ? await Data.loadJson(chosen.name) : [];
     if (chosen !== chooseContours()) return;
     contours.clearLayers();
@@ -72,6 +74,8 @@ function addLines(map) {
     }
     labelContours();
   }
+
+  const tryContours = () => showContours().catch(Panel.complain);
 
   const shapes = site.overlays.flatMap(({ name: file, colour, shapes: named }) =>
     named.map(([name, parts]) => ({ name: name || file, color: `rgb(${colour})`, parts })));
@@ -95,7 +99,7 @@ function addLines(map) {
     return shapes.filter(({ parts }) => parts.some(isNear)).map(({ name }) => name);
   }
 
-  for (const [button, show] of [[contourButton, showContours], [overlayButton, showOverlays]]) {
+  for (const [button, show] of [[contourButton, tryContours], [overlayButton, showOverlays]]) {
     if (!button) continue;
     button.onclick = () => {
       button.setAttribute("aria-pressed", !isOn(button));
@@ -103,7 +107,7 @@ function addLines(map) {
     };
     show();
   }
-  if (contourButton) Units.onChange(showContours);
+  if (contourButton) Units.onChange(tryContours);
   map.on("moveend", labelContours);
   return { nameOverlaysAt };
 }

@@ -2,11 +2,13 @@
 "use strict";
 
 (() => {
-  const { range, sum, least, most, clip, distance, between, middle, area, signedArea, contains, crosses } = Geometry;
+  const { range, sum, least, most, clip, distance, between, middle, area, signedArea, contains, findInside, crosses } = Geometry;
+  const { byId, create, say, complain, show, showLegend } = Panel;
   const PROFILE_PLACES = 300, MOST_NAMES = 5, HINTS = {
     point: "Click the map for coordinates and height.",
     line: "Click along a line for its length and profile.",
-    outline: `Click the corners${site.no_volumes ? "" : " around a pile, on the ground"}. Then press Finish.`,
+    outline: `Click the corners${site.no_volumes ? "" : " around a pile, on the ground"}. Then press Finish. A click on an outline chooses it.`,
+    new: "Click the corners of the new outline. Then press Finish.",
     hole: "Click the corners of a hole in this outline. Then press Finish.",
     photos: "Click the map for the photos that see this place.",
   };
@@ -14,17 +16,11 @@
     Orthophoto: "Orthomosaic", Surface: "Surface (DSM)", "Shaded surface": "Surface (DSM)", Terrain: "Terrain (DTM)", VARI: "VARI (uncalibrated)",
     Sigma: "Vertical sigma", "Height sigma": "Vertical sigma", "Position sigma": "Horizontal sigma",
   };
-  const byId = (id) => document.getElementById(id);
-  const create = (tag, ...children) => { const made = document.createElement(tag); made.append(...children); return made; };
-  const say = (text) => { byId("hint").textContent = text; };
   const press = (id, isOn) => byId(id).setAttribute("aria-pressed", isOn);
   const isPressed = (id) => byId(id).getAttribute("aria-pressed") === "true";
-  const { format } = Units;
   const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
-  addEventListener("unhandledrejection", (event) => say(event.reason.message));
 
   const { metres_per_unit: metres, units, changes } = site, swap = ([x, y]) => [y, x], boundsOf = (box) => L.latLngBounds(swap(box), swap(box.slice(2)));
-  const label = (shape, text, direction, permanent = true) => shape.bindTooltip(create("span", text), { permanent, direction });
   const groundDistance = (a, b) => Math.hypot((a[0] - b[0]) * metres[0], (a[1] - b[1]) * metres[1]);
 
   const Pyramid = L.TileLayer.extend({
@@ -63,6 +59,7 @@
       key: one.key, names: new Set(one.tiles), jpegs: new Set(one.jpegs), scales: one.scales,
       tileSize, ...zooms, minNativeZoom: -top, maxNativeZoom: -one.finest, bounds: whole,
     })));
+    for (const picture of pictures) picture.on("tileerror", () => say("A picture of the map is missing. Unpack or copy the whole folder.", true));
     if (flight.name) {
       const onAdd = () => Object.assign(create("div", flight.name), { className: "date" });
       Object.assign(L.control({ position: "topright" }), { onAdd }).addTo(map);
@@ -118,24 +115,6 @@
     showLegend([shownLayer(), changes && isPressed("changes") && changes]);
   }
 
-  function showLegend(shown) {
-    byId("legend").replaceChildren(...shown.filter((one) => one?.legend).flatMap(({ legend, caption }) => {
-      const { quantity, factor } = Units.convertLegend(legend);
-      const bar = create("div", ...legend.limits.map((value) => create("span", format(value * factor))));
-      bar.style.borderImageSource = `linear-gradient(to right, ${legend.stops.map((rgb) => `rgb(${rgb})`)})`;
-      return [create("p", quantity), bar, create("small", caption)];
-    }), ...shown.filter(Boolean).flatMap(listClasses));
-  }
-
-  function listClasses({ classes, caption }) {
-    if (!classes) return [];
-    const items = classes.map(({ label: name, colour }) => {
-      const item = create("li", name);
-      item.style.borderColor = colour;
-      return item;
-    });
-    return [create("ul", ...items), create("small", caption)];
-  }
   byId("layer").onchange = () => { showModel(false); showLayer(); if (tool === "point") update(); };
 
   if (changes) {
@@ -207,7 +186,7 @@
   async function loadCloud() {
     if (!create("canvas").getContext("webgl2")) throw new Error("This browser cannot show the points: it has no WebGL 2.");
     await Promise.all(["deck", "web_octree", "web_offsets", "web_cloud_view", "web_cloud"].map(Data.run));
-    return (window.webCloud = await openCloud(byId("cloud-view"), map, { say, show, showLegend }));
+    return (window.webCloud = await openCloud(byId("cloud-view"), map));
   }
 
   async function showCloud(isOn) {
@@ -226,47 +205,57 @@
     opened.followMap();
     opened.update();
   }
-  if (site.cloud) byId("show-cloud").onclick = () => showCloud(!showsCloud());
+  if (site.cloud) byId("show-cloud").onclick = () => showCloud(!showsCloud()).catch(complain);
 
   const MARKS = { "control point": "#d22", checkpoint: "#1a8fe3", "photo left out": "#222" };
   for (const { kind, name, at } of site.marks) {
     const mark = L.circleMarker(swap(at), { radius: 5, color: "#fff", weight: 2, fillColor: MARKS[kind], fillOpacity: 1 });
-    label(mark, kind === "control point" ? name : `${name} (${kind})`, "right", kind !== "photo left out").addTo(map);
+    const text = create("span", kind === "control point" ? name : `${name} (${kind})`);
+    mark.bindTooltip(text, { permanent: kind !== "photo left out", direction: "right" }).addTo(map);
   }
 
-  // Stored rings may repeat a corner, such as the first one.
-  const distinct = (ring) => ring.filter((corner, i) => distance(corner, ring[(i + 1) % ring.length]) > 0);
-  const outlines = site.outlines.map(({ name, rings }) => ({ name, rings: rings.map(distinct) }));
-  let tool, corners = [], finishedLine = [], chosen = null, drawn = 0, turn = 0;
+  // A line that `isFinished` stays until the next one begins.
+  let tool, corners = [], isFinished = false;
 
   const takesOnePlace = () => tool === "point" || tool === "photos";
+  const drawsOutlines = () => ["outline", "new", "hole"].includes(tool);
+  const isDrawing = () => !takesOnePlace() && corners.length > 0 && !isFinished;
+  // The outline whose fields and results are shown.
+  const findShown = () => (tool === "outline" && !corners.length ? Outlines.chosen() : undefined);
 
   function draw() {
     const style = { color: "#ffe600", weight: 2, interactive: false };
     for (const { shapes } of views) {
       shapes.clearLayers();
-      for (const one of outlines) {
-        const colour = one === chosen ? style.color : "#3df";
-        label(L.polygon(one.rings.map((ring) => ring.map(swap)), { ...style, color: colour, fillOpacity: 0.1 }), one.name, "center").addTo(shapes);
+      for (const one of Outlines.list()) {
+        const colour = one === Outlines.chosen() ? style.color : "#3df";
+        L.polygon(one.rings.map((ring) => ring.map(swap)), { ...style, color: colour, fillOpacity: 0.1 }).addTo(shapes);
+        // Leaflet's own middle of a polygon loses its digits far from the origin.
+        L.tooltip(swap(findInside(one.rings)), { content: create("span", one.name), permanent: true, direction: "center" }).addTo(shapes);
       }
       L.polyline(corners.map(swap), style).addTo(shapes);
       for (const corner of corners) L.circleMarker(swap(corner), { ...style, radius: 4 }).addTo(shapes);
     }
-    byId("drawing").hidden = takesOnePlace() || !corners.length;
-    byId("chosen").hidden = !chosen || !(tool === "outline" || tool === "hole") || corners.length > 0;
-    byId("outlines").replaceChildren(...outlines.map((one) => new Option(one.name, one.name, false, one === chosen)));
-    byId("outlines").hidden = outlines.length < 2;
-    byId("level").hidden = byId("base").value !== "height";
   }
 
-  // Shows what `measure` gives, unless the user has gone on meanwhile. A row is a name and a text, or an element.
-  async function show(measure) {
-    const mine = ++turn, results = byId("results");
-    results.ariaBusy = "true";
-    const rows = await measure().catch((error) => [create("p", error.message)]);
-    if (mine !== turn) return;
-    results.replaceChildren(...rows.map((row) => (Array.isArray(row) ? create("p", create("b", row[0]), " ", row[1]) : row)));
-    results.ariaBusy = "false";
+  // Within a tool, each control keeps its place, and is only disabled.
+  function showControls() {
+    const shown = findShown(), hasLevel = Boolean(shown) && typeof shown.base !== "string";
+    byId("drawing").hidden = takesOnePlace();
+    for (const id of ["chosen", "new", "hole", "delete", "save"]) byId(id).hidden = !drawsOutlines();
+    const isEnabled = {
+      outlines: shown, name: shown, base: shown, level: hasLevel, hole: shown || tool === "hole", delete: shown,
+      finish: isDrawing(), undo: corners.length || (drawsOutlines() && Outlines.canUndo()), save: Outlines.list().length,
+    };
+    for (const [id, value] of Object.entries(isEnabled)) byId(id).disabled = !value;
+    byId("outlines").replaceChildren(...Outlines.list().map((one) => new Option(one.name, one.name, false, one === Outlines.chosen())));
+  }
+
+  function showFields() {
+    const { name = "", base = "plane" } = findShown() ?? {};
+    byId("name").value = name;
+    byId("base").value = typeof base === "string" ? base : "height";
+    byId("level").value = Number.isFinite(base) ? Number(((base * metres[2]) / Units.lengthM()).toFixed(4)) : "";
   }
 
   // The rows of each flight, below its name if there are two.
@@ -275,12 +264,13 @@
 
   async function measurePoint(place) {
     const rows = [["x, y", `${place.map((one) => one.toFixed(2)).join(", ")} ${units[0]}`]], { values, legend, classes } = shownLayer();
-    const [value] = values ? await Data.valuesAt(values, place, 1) : [];
+    const [value, isFilled] = values ? await Data.valuesAt(values, place, 2) : [];
+    const remark = isFilled ? " (filled, not measured)" : "";
     const pointClass = classes?.find(({ code }) => code === value);
-    if (pointClass) rows.push(["Class", `${pointClass.label} (ASPRS ${pointClass.code})`]);
+    if (pointClass) rows.push(["Class", isFilled ? "not seen" : `${pointClass.label} (ASPRS ${pointClass.code})`]);
     if (legend && Number.isFinite(value)) {
       const name = capitalize(legend.quantity);
-      rows.push(legend.unit_m ? [name.replace(/ \(.*?\)/, ""), Units.length(value * legend.unit_m)] : [name, `${Number(value.toFixed(2))}`]);
+      rows.push(legend.unit_m ? [name.replace(/ \(.*?\)/, ""), Units.length(value * legend.unit_m) + remark] : [name, `${Number(value.toFixed(2))}`]);
     }
     rows.push(...nameOverlaysAt(place).slice(0, MOST_NAMES).map((name) => ["Overlay", name]));
     if (changes) {
@@ -305,42 +295,40 @@
       const steps = Math.ceil((PROFILE_PLACES * length) / total), start = sum(lengths.slice(0, i));
       for (const step of range(steps + 1)) {
         const found = await view.cellAt(between(line[i], line[i + 1], step / steps));
-        profile.push([start + (length * step) / steps, found?.height ?? NaN]);
+        profile.push({ height: NaN, gap: 0, ...found, along: start + (length * step) / steps });
       }
     }
-    const heights = [...profiles.values()].flat().map((one) => one[1]).filter(Number.isFinite), low = least(heights), high = most(heights);
-    const rows = [["Horizontal length", Units.length(total)]], draft = (tag) => document.createElementNS("http://www.w3.org/2000/svg", tag);
+    const places = [...profiles.values()].flat(), heights = places.map(({ height }) => height).filter(Number.isFinite);
+    const rows = [["Horizontal length", Units.length(total)]], low = least(heights), high = most(heights);
     if (!heights.length) return rows;
-    const picture = draft("svg");
-    picture.setAttribute("viewBox", "0 0 300 80");
     for (const [{ flight }, profile] of profiles) {
-      const rise = profile.at(-1)[1] - profile[0][1], when = site.later ? `, ${flight.name}` : "";
-      if (Number.isFinite(rise)) rows.push([`Rise${when}`, Units.length(rise)]);
-      if (Number.isFinite(rise) && line.length === 2 && !site.later) rows.push(["Slope length", Units.length(Math.hypot(total, rise))]);
-      // The line breaks where the surface is missing.
-      picture.appendChild(draft("path")).setAttribute("d", profile.map(([along, height], i) => (Number.isNaN(height) ? "" :
-        `${Number.isFinite(profile[i - 1]?.[1]) ? "L" : "M"}${(300 * along) / total} ${75 - (70 * (height - low)) / (high - low || 1)}`)).join(""));
+      const ends = [profile[0], profile.at(-1)], rise = ends[1].height - ends[0].height, when = site.later ? `, ${flight.name}` : "";
+      if (!Number.isFinite(rise)) continue;
+      const sigma = site.has_sigmas ? ` The rise has a sigma of ${Units.length(Math.hypot(ends[0].own, ends[1].own))}.` : "";
+      if (ends.some(({ gap }) => gap > 0)) rows.push(["Caution", `An end is filled, not measured${when}.${sigma}`]);
+      rows.push([`Rise${when}`, Units.length(rise)]);
+      if (line.length === 2 && !site.later) rows.push(["Slope length", Units.length(Math.hypot(total, rise))]);
     }
-    const colours = site.later ? [create("small", `Blue: ${site.name}. Orange: ${site.later.name}.`)] : [];
-    return [...rows, ["Profile", `from ${Units.length(low)} to ${Units.length(high)}`], picture, ...colours];
+    const notes = [site.later && `Blue: ${site.name}. Orange: ${site.later.name}.`, places.some(({ gap }) => gap > 0) && "Dashed heights are filled, not measured."];
+    const picture = Panel.drawProfiles([...profiles.values()], total, low, high);
+    return [...rows, ["Profile", `from ${Units.length(low)} to ${Units.length(high)}`], picture, create("small", notes.filter(Boolean).join(" "))];
   }
 
-  async function measureOutline({ rings }) {
-    const rows = [["Area", Units.area(area(rings) * metres[0] * metres[1])]];
-    const base = byId("base").value === "height" ? (byId("level").valueAsNumber * Units.lengthM()) / metres[2] : byId("base").value;
-    if (Number.isNaN(base)) return [...rows, create("p", "Type the height of the base.")];
+  async function measureOutline({ rings, base }) {
+    const rows = [], size = ["Area", Units.area(area(rings) * metres[0] * metres[1])];
+    if (base === null) return [create("p", "Type the height of the base."), size];
     let isMeasured = false;
     rows.push(...await ofEach(async ({ flight, own, lift }) => {
       if (flight.no_volumes) return [create("p", flight.no_volumes)];
-      const [moved, ...others] = [rings, ...outlines.map((one) => one.rings).filter((one) => one !== rings)].map((one) => one.map((ring) => ring.map(own)));
+      const [moved, ...others] = [rings, ...Outlines.list().map((one) => one.rings).filter((one) => one !== rings)].map((one) => one.map((ring) => ring.map(own)));
       const level = Number.isFinite(base) ? base + lift(middle(rings[0])) / metres[2] : base;
       const { values, sigmas, warnings, problem } = await measureVolume(flight, moved, level, others);
       if (problem) return [create("p", problem)];
       isMeasured = true;
-      return [...["Net", "Cut", "Fill"].map((name, k) => [name, Units.volume(values[k], sigmas[k])]), ...warnings.map((text) => ["Caution", text])];
+      return [...warnings.map((text) => ["Caution", text]), ...["Net", "Cut", "Fill"].map((name, k) => [name, Units.volume(values[k], sigmas[k])])];
     }));
     const note = `Cut lies above the base, and fill below it. ${site.has_sigmas ? "± is one sigma." : "Do not rely on these volumes."}`;
-    return isMeasured ? [...rows, create("small", note)] : rows;
+    return [...rows, size, ...(isMeasured ? [create("small", note)] : [])];
   }
 
   async function findPhotos(place) {
@@ -355,21 +343,26 @@
     return [["Photos", seeing.length ? `${seeing.length}` : "none sees this place"], ...note];
   }
 
-  function update() {
-    const now = [...corners];
+  // Shows all but the fields, in which the user may be typing.
+  function measure() {
+    const now = [...corners], shown = findShown();
     draw();
+    showControls();
     say(HINTS[tool]);
-    byId("name").value = chosen?.name ?? "";
     if (tool === "point" && now.length) show(() => measurePoint(now[0]));
     else if (tool === "photos" && now.length) show(() => findPhotos(now[0]));
     else if (tool === "line") show(() => measureLine(now));
-    else show(async () => (tool === "outline" && chosen && !now.length ? measureOutline(chosen) : []));
+    else show(async () => (shown ? measureOutline(shown) : []));
+  }
+
+  function update() {
+    showFields();
+    measure();
   }
 
   function choose(name) {
-    [tool, corners, finishedLine] = [name, [], []];
-    for (const button of document.querySelectorAll("[data-tool]")) press(button.id, button.id === name);
-    if (name === "outline") chosen ??= outlines[0];
+    [tool, corners, isFinished] = [name, [], false];
+    for (const button of document.querySelectorAll("[data-tool]")) press(button.id, button.id === name || (button.id === "outline" && drawsOutlines()));
     showModel(false);
     Photos.show([]);
     update();
@@ -377,45 +370,67 @@
 
   function finish() {
     if (tool === "line") {
-      finishedLine = corners;
-      corners = [];
-      byId("drawing").hidden = true;
-      return;
+      isFinished = true;
+      return update();
     }
-    const rings = [...(tool === "hole" ? chosen.rings : []), corners];
-    if (corners.length < 3 || !signedArea(corners)) return say("An outline needs three corners that are not on one line.");
-    if (crosses(rings)) return say("The edges cross. Press Undo, and go round in one direction.");
-    if (tool !== "hole") outlines.push(chosen = { name: `Area ${++drawn}`, rings });
-    else if (contains(chosen.rings, corners[0]) && !chosen.rings.some((ring) => contains([corners], ring[0]))) chosen.rings = rings;
-    else return say("A hole must lie inside its outline, and apart from other holes.");
+    const around = tool === "hole" ? Outlines.chosen().rings : [];
+    if (corners.length < 3 || !signedArea(corners)) return say("An outline needs three corners that are not on one line.", true);
+    if (crosses([...around, corners])) return say("The edges cross. Press Undo, and go round in one direction.", true);
+    if (tool !== "hole") Outlines.add(corners);
+    else if (contains(around, corners[0]) && !around.some((ring) => contains([corners], ring[0]))) Outlines.edit({ rings: [...around, corners] });
+    else return say("A hole must lie inside its outline, and apart from other holes.", true);
     choose("outline");
   }
 
-  for (const view of views) view.map.on("click", ({ latlng, containerPoint }) => {
-    const isNear = (corner) => corner && view.map.latLngToContainerPoint(swap(corner)).distanceTo(containerPoint) < 6;
+  function undo() {
+    if (corners.length) {
+      [corners, isFinished] = [corners.slice(0, -1), false];
+      return update();
+    }
+    Outlines.undo();
+    choose("outline");
+  }
+
+  function save() {
+    const untyped = Outlines.list().find(({ base }) => base === null);
+    if (!untyped) {
+      Outlines.save();
+      return say("Look for outlines.geojson among your downloads.");
+    }
+    Outlines.choose(untyped);
+    choose("outline");
+    say(`Nothing was saved: ${untyped.name} lacks the height of its base.`, true);
+  }
+
+  function onClick(view, { latlng, containerPoint }) {
+    const place = [latlng.lng, latlng.lat], byFinger = matchMedia("(pointer: coarse)").matches;
+    const isNear = (corner, px) => view.map.latLngToContainerPoint(swap(corner)).distanceTo(containerPoint) < (byFinger ? 2 * px : px);
     // A double click ends a shape, and so does a click on the first corner of an outline.
-    if (!takesOnePlace() && (isNear(corners.at(-1)) || (tool !== "line" && corners.length > 2 && isNear(corners[0])))) return finish();
-    corners = [...(takesOnePlace() ? [] : corners), [latlng.lng, latlng.lat]];
+    if (isDrawing() && (isNear(corners.at(-1), 6) || (tool !== "line" && corners.length > 2 && isNear(corners[0], 10)))) return finish();
+    const clicked = tool === "outline" && !corners.length && Outlines.findAt(place);
+    if (clicked) Outlines.choose(clicked);
+    else [corners, isFinished] = [[...(isDrawing() ? corners : []), place], false];
     update();
-  });
+  }
+
+  function readBase() {
+    const level = (byId("level").valueAsNumber * Units.lengthM()) / metres[2];
+    if (byId("base").value !== "height") return byId("base").value;
+    return Number.isFinite(level) ? Number(level.toFixed(4)) : null;
+  }
+
+  for (const view of views) view.map.on("click", (event) => onClick(view, event));
   for (const button of document.querySelectorAll("[data-tool]")) button.onclick = () => choose(button.id);
+  addEventListener("keydown", ({ key }) => { if (key === "Escape" && !showsCloud()) choose(drawsOutlines() ? "outline" : tool); });
   byId("finish").onclick = finish;
-  byId("undo").onclick = () => { corners.pop(); update(); };
-  byId("base").onchange = byId("level").onchange = update;
-  byId("outlines").onchange = () => { chosen = outlines[byId("outlines").selectedIndex]; choose("outline"); };
-  byId("name").oninput = () => { chosen.name = byId("name").value; draw(); };
-  byId("delete").onclick = () => { outlines.splice(outlines.indexOf(chosen), 1); chosen = outlines.at(-1); choose("outline"); };
-  byId("save").onclick = () => {
-    // GeoJSON's outlines run anticlockwise, and its holes clockwise.
-    const closed = (ring, i) => (signedArea(ring) > 0 === !i ? [...ring, ring[0]] : [...ring, ring[0]].reverse());
-    const features = outlines.map(({ name, rings }) => ({
-      type: "Feature", properties: { name }, geometry: { type: "Polygon", coordinates: rings.map(closed) },
-    }));
-    const text = JSON.stringify({ type: "FeatureCollection", crs: { type: "name", properties: { name: site.crs } }, features });
-    const href = URL.createObjectURL(new Blob([text], { type: "application/geo+json" }));
-    Object.assign(create("a"), { href, download: "outlines.geojson" }).click();
-    say("Look for outlines.geojson among your downloads.");
-  };
+  byId("undo").onclick = undo;
+  byId("save").onclick = save;
+  // The second click of a double click would delete the next outline.
+  byId("delete").onclick = ({ detail }) => { if (detail < 2) { Outlines.remove(); update(); } };
+  byId("outlines").onchange = () => { Outlines.choose(Outlines.list()[byId("outlines").selectedIndex]); update(); };
+  byId("name").oninput = () => { Outlines.edit({ name: byId("name").value }, "name"); draw(); showControls(); };
+  byId("base").onchange = () => { Outlines.edit({ base: readBase() }); update(); };
+  byId("level").oninput = () => { Outlines.edit({ base: readBase() }, "level"); measure(); };
   for (const view of views) new ResizeObserver(() => view.map.invalidateSize({ pan: views.length > 1 })).observe(view.map.getContainer());
 
   function showUnits() {
@@ -423,15 +438,9 @@
     showScale();
     showLayer();
   }
-  let levelUnitM = Units.lengthM();
   Units.onChange(() => {
-    // A base that was typed stays at its height.
-    const level = (byId("level").valueAsNumber * levelUnitM) / Units.lengthM();
-    if (Number.isFinite(level)) byId("level").value = Number(level.toFixed(4));
-    levelUnitM = Units.lengthM();
     showUnits();
-    if (showsCloud()) cloud.then((opened) => opened.update());
-    else if (tool === "line" && !corners.length) show(() => measureLine(finishedLine));
+    if (showsCloud()) cloud.then((opened) => opened.update()).catch(complain);
     else if (tool !== "photos") update();
   });
   showUnits();

@@ -82,7 +82,10 @@ def write_pages(
     figures = {} if is_unusable(verdict) else {"horizontal": found.horizontal, "vertical": found.vertical}
     errors = [f"{ROWS[name]} error: {one} ({found.describe_source(one)})." for name, one in figures.items() if one]
     site = site | {
-        "outlines": [{"name": one.name, "rings": [ring.tolist() for ring in one.rings]} for one in options.outlines],
+        "outlines": [
+            {"name": one.name, "rings": [ring.tolist() for ring in one.rings], "base": one.base}
+            for one in options.outlines
+        ],
         "marks": list_surveyed(run),
         "overlays": [one.describe() for one in run.overlays],
         "summary": " ".join(filter(None, (*errors, overview.gaps))),

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import numpy as np
 import pyarrow as pa
-import shapely
 from pyproj import CRS
 
 from epitransfer.pipeline.core.geodesy.enu import has_unit
@@ -36,6 +35,8 @@ SCRIPTS = (
     "web_geometry.js",
     "web_volumes.js",
     "web_units.js",
+    "web_panel.js",
+    "web_outlines.js",
     "web_lines.js",
     "web_photos.js",
     "web_map.js",
@@ -132,12 +133,11 @@ def _find_usual_sigmas(tables: Iterable[pa.Table]) -> list[float]:
     return [float(sigma_m) for sigma_m in usual]
 
 
-def list_surveyed(run: RunData, area: shapely.Geometry | None = None) -> list[Entry]:
+def list_surveyed(run: RunData) -> list[Entry]:
     """The marks of control points and checkpoints."""
     far = label_checkpoints(run)
     return [
         {"kind": kind, "name": far.get(name, name), "at": at[:2].tolist()}
         for kind, places in (("control point", control_point_places(run)), ("checkpoint", checkpoint_places(run)))
         for name, at in places.items()
-        if area is None or shapely.contains_xy(area, *at[:2])
     ]

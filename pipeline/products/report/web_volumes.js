@@ -9,6 +9,8 @@ const measureVolume = (() => {
   const PARTS = [0, 1, 1]; // cut and fill among net, cut and fill
   const TOO_FEW = "The map has too few points in this outline, or on the ground around it that is in no other outline.";
 
+  const BESIDE = "Over a quarter of this outline lies where the map has no heights.", MOST_UNKNOWN = 0.25, TRIED = 32;
+
   const jackknife = (values) => (squares(values) * (values.length - 1)) / values.length;
   const minus = (a, b) => a.map((value, i) => value - b[i]);
   const lacks = (values) => values.filter(Number.isNaN).length >= MOST_MISSING * values.length;
@@ -139,6 +141,15 @@ const measureVolume = (() => {
     return { points, gapAt, gapShare: 1 - (seen * site.heights.cell ** 2) / area(rings) };
   }
 
+  // Of an outline, tried on a grid over its box.
+  async function findUnknownShare(site, rings) {
+    const [west, south, east, north] = bounds(rings[0]), shares = range(TRIED).map((k) => (k + 0.5) / TRIED);
+    const places = shares.flatMap((v) => shares.map((u) => [west + u * (east - west), south + v * (north - south)]));
+    const unknown = [];
+    for (const place of places.filter((one) => contains(rings, one))) unknown.push(Number(!(await Data.cellAt(site.heights, place))?.isKnown));
+    return mean(unknown);
+  }
+
   // Sigmas of the cells under steep or wide triangles.
   function unseenErrors(points, triangles, cells) {
     const longest = (corners) => most(edges(corners).map(([a, b]) => distance(points[a], points[b])));
@@ -173,6 +184,7 @@ const measureVolume = (() => {
     const { metres_per_unit: metres, errors } = site, [west, south, east, north] = bounds(rings[0]), needsGround = base in BASES;
     const width = Math.max(0.2 * Math.sqrt((east - west) * (north - south)), 1 / metres[0]);
     const box = [west - width, south - width, east + width, north + width];
+    if (await findUnknownShare(site, rings) > MOST_UNKNOWN) return { problem: BESIDE };
     const dense = site.points ? null : await averageCells(site, rings, box);
     const sides = rings.flatMap(edges), covers = (other) =>
       rings[0].every((corner) => contains(other, corner)) && !Geometry.crosses([...other, rings[0]]);

@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from epitransfer.pipeline.core.errors import InputError
-from epitransfer.pipeline.core.facts import Cause, ListedPoint
+from epitransfer.pipeline.core.facts import ListedPoint
 from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.cameras import Camera
@@ -443,10 +443,9 @@ def _find_usual_mistake(seen: MarkedFlight, allowed_px: float) -> str:
     return ""
 
 
-def warn_of_shift(what: str, shift_m: Floats, sigma_m: Floats, *, heights: bool = True) -> list[str]:
-    """A warning if the control points shift something by more than the sigmas (3,) allow; up only with `heights`."""
-    datums = Datums(frozenset() if heights else frozenset({Cause.DATUM}))
-    if not find_contradictions(Comparison.of_shift(shift_m, sigma_m), datums):
+def warn_of_shift(what: str, shift_m: Floats, sigma_m: Floats) -> list[str]:
+    """A warning if the control points shift something by more than the sigmas (3,) allow."""
+    if not find_contradictions(Comparison.of_shift(shift_m, sigma_m), Datums(frozenset())):
         return []
     moved = ", ".join(f"{m:+.2f} m {axis}" for m, axis in zip(shift_m, ("east", "north", "up"), strict=True))
     sigmas = ", ".join(f"{m:.2f}" for m in sigma_m)

@@ -372,7 +372,7 @@ class ReferenceSurface:
         Planes cut hills and fill hollows. That lower relief would shrink the map.
         """
         u, v = np.moveaxis((near[:, :, :2] - xy[:, None]) / self.spacing_m, 2, 0)
-        terms = np.dstack([np.ones_like(u), u, v, u * u, u * v, v * v])
+        terms = np.stack([np.ones_like(u), u, v, u * u, u * v, v * v], axis=1).swapaxes(1, 2)
         plane_m = planes.height_at(xy)
         above_m = (near[:, :, 2] - plane_m[:, None])[:, :, None]
         normal = terms.swapaxes(1, 2) @ terms

@@ -34,6 +34,7 @@ from epitransfer.pipeline.refine.flight.error_model import (
     FlightErrors,
     choose_slack,
     find_error_modes,
+    find_open_heading,
     hold_open_tilt,
     scale_mode,
     shift_modes,
@@ -76,6 +77,7 @@ class AdjustmentInputs:
     sources: Mapping[str, str] | None = None  # by frame, where its logged pose comes from
     scale_sigma: float = 0.0  # of all logged positions together, as a share
     tilt_sigma_rad: float = 0.0  # of their vertical
+    heading_sigma_rad: float = 0.0  # of their north
     shift_sigma_m: Floats | None = None  # (3,) an error that all control points share
 
 
@@ -85,7 +87,7 @@ class _Design:
 
     problem: BundleProblem  # a tilt that no observation shows is fixed in it
     with_free_tilt: BundleProblem
-    fixed_tilts_rad: Floats  # (k, 3) the axes of such tilts, times their sigmas
+    open_turns_rad: Floats  # (k, 3) the axes of such tilts and of an open heading, times their sigmas
     steps: TakeoffSteps | None  # of the log, between take-offs
     slack: Floats | float = 1.0  # the factors by which the sigmas of the initial positions were widened
 
@@ -122,10 +124,11 @@ def _build(inputs: AdjustmentInputs, options: AdjustmentOptions, run: Map, threa
     problem = replace(problem, further=further, sources=sources, threads=threads)
     if steps := TakeoffSteps.of(problem, log):
         problem = steps.add_unknowns(problem)
+    heading_rad = find_open_heading(problem, log, inputs.heading_sigma_rad)
     if inputs.control:
-        return _Design(problem, problem, np.zeros((0, 3)), steps)
+        return _Design(problem, problem, heading_rad, steps)
     with_fixed_tilt, fixed_tilts_rad = hold_open_tilt(problem, log)
-    return _Design(with_fixed_tilt, problem, fixed_tilts_rad, steps)
+    return _Design(with_fixed_tilt, problem, np.vstack([fixed_tilts_rad, heading_rad]), steps)
 
 
 def _free_plan(design: _Design) -> _Design:
@@ -158,7 +161,7 @@ def _tie_to_surface(
         fit = fit | measured | before.compare(tied.problem, state)
     ties = replace(require(tied.problem.ties), stated_m=stated_m, mean_square=mean_square)
     tied.problem = replace(tied.problem, ties=ties)
-    design = replace(design, problem=replace(free, shared=tied.problem.shared), fixed_tilts_rad=np.zeros((0, 3)))
+    design = replace(design, problem=replace(free, shared=tied.problem.shared), open_turns_rad=np.zeros((0, 3)))
     return design, tied, fit
 
 
@@ -199,7 +202,7 @@ def _model_errors(inputs: AdjustmentInputs, design: _Design, solution: Solution)
     of_matches = require(solution.of_matches)
     in_place = replace(problem, own_sigma=problem.own_sigma / design.slack)
     covariances = with_possible_drift(in_place).covariances(state, of_matches)
-    tilts_rad = np.vstack([inputs.tilt_sigma_rad * np.eye(3)[:2], design.fixed_tilts_rad])
+    tilts_rad = np.vstack([inputs.tilt_sigma_rad * np.eye(3)[:2], design.open_turns_rad])
     modes = find_error_modes(problem, state, of_matches, covariances)
     modes += scale_mode(problem, state, inputs.scale_sigma) + tilt_modes(problem, state, tilts_rad)
     return FlightErrors(problem, covariances, modes)

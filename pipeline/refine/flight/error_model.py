@@ -16,6 +16,7 @@ from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS
 from epitransfer.pipeline.core.geometry.poses import PoseCovariances
+from epitransfer.pipeline.core.geometry.significance import OPEN_HEADING_RAD
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from epitransfer.pipeline.refine.flight.bundle_problem import BundleProblem
 from epitransfer.pipeline.refine.flight.focal_length import TAG_SIGMA, is_determined
@@ -27,6 +28,8 @@ from epitransfer.pipeline.refine.sparse_cholesky import Covariances, LinearSyste
 _MOST_DISTRUST = 10.0
 # Sigma of all attitudes together, where they hold a tilt. Each alone is then too weak to twist the shape.
 _HELD_TILT_RAD = np.radians(0.3)
+# Sigma of an angle that is uniform around the circle.
+_ANY_HEADING_RAD = np.pi / np.sqrt(3.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,6 +184,22 @@ def hold_open_tilt(problem: BundleProblem, log: Flight) -> tuple[BundleProblem, 
     return replace(problem, own_sigma=own_sigma), (axes * np.sqrt(np.abs(variances))).T
 
 
+def find_open_heading(problem: BundleProblem, log: Flight, placed_sigma_rad: float) -> Floats:
+    """The rotation (1, 3) of one sigma in the heading that the normal equations lack; or (0, 3). ENU rad.
+
+    A model that noisy positions have placed keeps the sigma of that fit. In a climb without a compass, the equations
+    would take the noise of the positions for a path, and state a third of the true error.
+    """
+    measured = np.broadcast_to(problem.measured, (problem.n_frames, 6))
+    by_positions_alone = measured[:, 3].any() and not measured[:, 0].any()
+    prior_rad = np.median([pose.common.gimbal_rad[0] for pose in log.priors.values()])
+    is_open = (prior_rad if by_positions_alone else placed_sigma_rad) >= OPEN_HEADING_RAD
+    sigma_rad = _ANY_HEADING_RAD if is_open else placed_sigma_rad
+    if not sigma_rad or len(problem.control) > 1:
+        return np.zeros((0, 3))
+    return np.array([[0.0, 0.0, sigma_rad]])
+
+
 def choose_slack(problem: BundleProblem) -> Floats:
     """(6,) factors for `own_sigma` that free the plan of a map whose positions are only those of the orientation.
 
@@ -222,7 +241,7 @@ def _measure_scale_drift(before_m: Floats, after_m: Floats) -> float:
 
 
 def tilt_modes(problem: BundleProblem, state: AdjustmentState, turns_rad: Floats) -> ErrorModes:
-    """The errors of the vertical: the whole map turns through its middle by each rotation vector (k, 3), ENU."""
+    """The whole map turns through its middle by each rotation vector (k, 3), ENU."""
     turns = np.broadcast_to(turns_rad, (problem.n_frames, *turns_rad.shape))
     shifts = np.cross(turns, (state.placed.centre - state.placed.centre.mean(axis=0))[:, None])
     return ErrorModes(

@@ -278,7 +278,10 @@ def _place_knots(time_s: Floats, takeoff: Ints) -> tuple[Floats, Ints, Ints, Flo
         first, last = (known.min(), max(known.max(), known.min() + 1.0)) if len(known) else (0.0, _KNOT_EVERY_S)
         steps = int(np.ceil((last - first) / _KNOT_EVERY_S))
         share = np.nan_to_num((time_s[rows] - first) / (last - first))
-        place[rows] = len(knot_s) + steps * np.minimum(share, 1.0 - _NONE)
-        knot_s += np.linspace(first, last, steps + 1).tolist()
-        knot_takeoff += [number] * (steps + 1)
+        before, weight = np.divmod(steps * np.minimum(share, 1.0 - _NONE), 1.0)
+        # A pause needs no knots. It lasts years if only some photos have the time of a log.
+        needed = np.union1d(before, before + 1.0)
+        place[rows] = len(knot_s) + np.searchsorted(needed, before) + weight
+        knot_s += (first + needed * (last - first) / steps).tolist()
+        knot_takeoff += [number] * len(needed)
     return np.array(knot_s), np.array(knot_takeoff), place.astype(np.int64), place % 1.0

@@ -1,4 +1,11 @@
-"""The result of the refinement for a pair and for a frame: poses, covariances and residuals."""
+"""The result of the refinement for a pair and for a frame: poses, covariances and residuals.
+
+A relative pose also corrects both absolute ones. S is their covariance, L converts their errors to those of the
+relative pose, and G G^T is the information of the matches:
+
+    K = S L^T G (G^T L S L^T G + I)^-1
+    remaining error = (I - K G^T L) error of the log + K noise
+"""
 
 from __future__ import annotations
 

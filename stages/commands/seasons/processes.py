@@ -23,6 +23,7 @@ from epitransfer.stages.commands.app import environment_error
 from epitransfer.stages.commands.child_process import call_as_child
 
 Result = TypeVar("Result")
+_Function = Callable[[Callable[[], int]], Result]
 _CLEAN_UP_S = 5.0
 # Of the log; a library that aborts says why in its last lines.
 _LAST_BYTES = 400
@@ -37,15 +38,16 @@ class Call(Generic[Result]):
     """Starts at once. The function gets another that says how many processes it may use by then.
 
     With a `log`, all that it prints is appended to that file, and its progress is kept in `progress`.
+    After a result, its process waits for `follow` or `stop`.
     """
 
-    def __init__(self, function: Callable[[Callable[[], int]], Result], jobs: int, log: Path | None = None) -> None:
+    def __init__(self, function: _Function[Result], jobs: int, log: Path | None = None) -> None:
         context = multiprocessing.get_context("fork" if can_fork() else "spawn")
         self.progress: Mapping[str, Any] = {}
         self.outcome: Result | EpiTransferError | None = None
         self._log = log
         self._jobs = context.RawValue("i", jobs)
-        self.messages, sender = context.Pipe(duplex=False)
+        self.messages, sender = context.Pipe()
         self._process = context.Process(target=_serve, args=(function, self._jobs, sender, log))  # type: ignore[attr-defined]
         with sender:
             self._process.start()
@@ -54,6 +56,16 @@ class Call(Generic[Result]):
     def jobs(self) -> int:
         """The processes that it may use."""
         return int(self._jobs.value)
+
+    def follow(self, function: _Function[Result], jobs: int, log: Path) -> None:
+        """Begins another call in the same process, which must have given a result."""
+        self.progress = {}
+        self.outcome = None
+        self._log = log
+        self._jobs.value = jobs
+        # `poll` reports a process that has died meanwhile.
+        with suppress(OSError):
+            self.messages.send((function, log))
 
     def offer_job(self) -> None:
         """Allows it one more."""
@@ -77,9 +89,9 @@ class Call(Generic[Result]):
             is_alive = False
         if is_alive and self.outcome is None:
             return False
-        self._process.join()
-        self.outcome = self.outcome or self._explain_end()
-        self.messages.close()
+        if self.outcome is None:
+            self._process.join()
+            self.outcome = self._explain_end()
         return True
 
     def stop(self) -> None:
@@ -87,20 +99,22 @@ class Call(Generic[Result]):
         self._process.terminate()
         self._process.join(_CLEAN_UP_S)
         self._process.kill()
+        self.messages.close()
 
     def _explain_end(self) -> EpiTransferError:
         code = self._process.exitcode
         name = f"exit code {code}"
         with suppress(ValueError):
             name = signal.Signals(-code).name
-        last_words = self._log.read_bytes()[-_LAST_BYTES:].decode(errors="replace") if self._log else ""
+        log = self._log.read_bytes() if self._log and self._log.exists() else b""
+        last_words = log[-_LAST_BYTES:].decode(errors="replace")
         if name not in _CAUSES and (known := environment_error(RuntimeError(" ".join(last_words.split())))):
             return known
         cause, hint = _CAUSES.get(name, ("it has stopped unexpectedly", "run the same command again to continue"))
         return ResourceError("E-EXEC-01", f"the process of this flight has ended with {name}", found=cause, hint=hint)
 
 
-def _serve(function: Callable[[Callable[[], int]], object], jobs: Any, sender: Connection, log: Path | None) -> None:
+def _serve(function: _Function[object], jobs: Any, sender: Connection, log: Path | None) -> None:
     if sys.platform != "linux":
         threading.Thread(target=exit_with_parent, daemon=True).start()
     sending = threading.Lock()
@@ -117,8 +131,10 @@ def _serve(function: Callable[[Callable[[], int]], object], jobs: Any, sender: C
         with send_progress(show):
             return function(lambda: int(jobs.value))
 
-    with suppress(KeyboardInterrupt):
-        sender.send(({}, call_as_child(call)))
+    with suppress(KeyboardInterrupt, EOFError):
+        while True:
+            sender.send(({}, call_as_child(call)))
+            function, log = sender.recv()
 
 
 def _redirect_output(log: Path) -> None:

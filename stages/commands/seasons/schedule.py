@@ -63,6 +63,8 @@ class Schedule:
         self._memory_bytes = usable_memory_bytes()
         self._waiting = deque(sorted(cards, key=count_work, reverse=True))
         self._running: list[_Running] = []
+        # A new process costs more than the check that a flight is up to date. So such flights share one.
+        self._idle: list[Call[Outcome]] = []
         self._outcomes: dict[str, Outcome] = {}
         self._paces: list[float] = []  # of the finished flights: seconds of one process for each byte
 
@@ -76,12 +78,28 @@ class Schedule:
                 if self._running:
                     wait([one.call.messages for one in self._running], _TICK_S)
                 for one in [one for one in self._running if one.call.poll()]:
-                    self._running.remove(one)
+                    self._release(one)
                     self._finish(one.card, one.call.outcome, one.elapsed_s * one.call.jobs, board)
         finally:
-            for one in self._running:
-                one.call.stop()
+            for call in (*self._idle, *(one.call for one in self._running)):
+                call.stop()
         return self._outcomes
+
+    def _release(self, ended: _Running) -> None:
+        self._running.remove(ended)
+        if ended.card.is_unchanged and isinstance(ended.call.outcome, Outcome):
+            self._idle.append(ended.call)
+        else:
+            ended.call.stop()
+
+    def _begin(self, card: Card, jobs: int) -> Call[Outcome]:
+        function = partial(map_card, self._season, card)
+        log = self._season.locate_log(card.name)
+        if not (card.is_unchanged and self._idle):
+            return Call(function, jobs, log)
+        call = self._idle.pop()
+        call.follow(function, jobs, log)
+        return call
 
     @property
     def _free_jobs(self) -> int:
@@ -113,11 +131,7 @@ class Schedule:
             others = [*self._waiting, *(one.card for one in self._running)]
             share = choose_share(count_work(card), sum(map(count_work, others)), self._jobs, min(free, fitting))
             try:
-                call = Call(
-                    partial(map_card, self._season, card),
-                    1 if self._season.options.scheduler else share,
-                    self._season.locate_log(card.name),
-                )
+                call = self._begin(card, 1 if self._season.options.scheduler else share)
             except OSError as error:
                 if self._running:
                     # It may start when another has ended.
@@ -140,9 +154,10 @@ class Schedule:
         outcome = result if isinstance(result, Outcome) else self._record_error(card, result)
         if not (outcome.exit_code or card.is_unchanged):
             self._paces.append(cpu_s / count_work(card))
-        # A full disk is the problem of the flight already.
-        with suppress(OSError):
-            outcome.save(self._season, card.name)
+        if outcome != card.before:
+            # A full disk is the problem of the flight already.
+            with suppress(OSError):
+                outcome.save(self._season, card.name)
         self._outcomes[card.name] = outcome
         board.finish(card.name, outcome)
 

@@ -71,7 +71,8 @@ def map_season(season: Season, jobs: int) -> SeasonResult:
     season.state.mkdir(parents=True, exist_ok=True)
     check_locks(season.runs / ".flights.lock")
     stages = _check_before_flights(season, cards)
-    _prepare_flights(stages, jobs)
+    if not all(card.is_unchanged for card in cards):
+        _prepare_flights(stages, jobs)
     with Board(len(cards)) as board:
         outcomes = Schedule(season, cards, jobs).run(board)
     # Another call may end at the same time.
@@ -179,5 +180,5 @@ def _prepare_flights(sections: set[str], jobs: int) -> None:
     """Compiles and imports once what each flight would. Their processes start as copies of this one."""
     stages = [name for name in STAGES if name in sections]
     load_kernels(stages, jobs)
-    for module in ("epitransfer.stages.commands.export_products", *map(name_module, stages)):
-        import_quickly(module)
+    for name in stages:
+        import_quickly(name_module(name))

@@ -75,7 +75,7 @@ def test_a_flight_of_turned_photos_gives_the_right_depths(small_flight: Path, tm
     photos = turned(small_flight, tmp_path / "photos", dict.fromkeys(names(small_flight), 1), rewritten=True)
     done = epitransfer("run", "--photos", photos, "--out", tmp_path / "run", "--jobs", 1, "--to", "fuse")
     assert done.returncode == 0, done.stderr
-    assert "overruled the logged attitude of 6 photos" in done.stdout
+    assert "contradict the logged attitude of 6 photos" in done.stdout
     truth = {"": FlightTruth.of(small_flight)}
     result = depth_errors(tmp_path / "run", truth, lambda px: np.column_stack([px[:, 1], SMALL.height - 1 - px[:, 0]]))
     assert result.verdict == "right", result

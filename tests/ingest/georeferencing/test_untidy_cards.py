@@ -79,6 +79,52 @@ def test_every_photo_is_right_after_the_hints(seed, kind, events, shape, n_hints
 
 
 @pytest.mark.slow
+def test_photos_whose_tags_contradict_the_log_at_their_time_are_placed_by_their_matches():
+    """The clock of a second camera was set in flight, and the five photos before that get a wrong offset."""
+    outcome = judge_card(Card.draw(5124))
+    assert outcome.right == outcome.exposures, outcome
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [171, 649])
+def test_a_climb_without_a_compass_states_that_it_may_face_anywhere(seed):
+    card = Card.draw(seed)
+    assert (card.kind, card.shape) == ("plain", "climb")
+    outcome = judge_card(card)
+    assert outcome.right == outcome.exposures > 0, outcome
+
+
+@pytest.mark.slow
+def test_a_model_that_few_positions_place_states_the_error_of_its_heading():
+    outcome = judge_card(Card.draw(5198))
+    assert outcome.right == outcome.exposures > 0, outcome
+
+
+@pytest.mark.slow
+def test_the_way_from_one_old_fix_to_another_places_no_map():
+    card = Card.draw(1, "plain", [], "strip")
+    half = len(card.photos) // 2
+    near = card.photos[half].position
+    far = replace(near, longitude_deg=near.longitude_deg + 0.02)
+    photos = [replace(photo, position=far if k < half else near) for k, photo in enumerate(card.photos)]
+    assert judge_card(replace(card, photos=photos)).refusal.startswith("E-ORIENT-03")
+
+
+@pytest.mark.slow
+def test_photos_without_tags_share_the_unknown_age_of_the_few_that_place_them():
+    card = Card.draw(7099)
+    assert {"stale tags", "late tags"} <= set(card.events)
+    outcome = judge_card(card)
+    assert outcome.right == outcome.exposures > 0, outcome
+
+
+@pytest.mark.slow
+def test_a_second_camera_may_start_with_an_old_fix_too():
+    outcome = judge_card(Card.draw(533))
+    assert outcome.right == outcome.exposures > 0, outcome
+
+
+@pytest.mark.slow
 def test_tags_find_the_right_event_where_a_rough_offset_is_nearer_to_the_next():
     card = Card.draw(951)
     assert (card.kind, card.events[-1]) == ("tagged", "rough offset")

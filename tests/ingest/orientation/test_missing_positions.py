@@ -1,6 +1,7 @@
 """Rendered photos with missing, noisy or wrong positions keep their true shape."""
 
 import json
+import re
 
 import numpy as np
 import pyarrow.parquet as pq
@@ -143,7 +144,7 @@ def test_one_old_fix_in_all_photos_stops_and_its_hint_gives_the_shape(survey, tm
     assert run(photos, tmp_path / "run") == 4
     error = capsys.readouterr().err
     assert f"the logged positions of {FRAMES} photos are not used" in error
-    assert run(photos, tmp_path / "run", *error.split()[-2:]) == 0
+    assert run(photos, tmp_path / "run", *re.findall(r"--set \S+", error)[-1].split()) == 0
     assert facts(tmp_path / "run")["placement"]["by"] == "nothing"
     scale_of(centres(tmp_path / "run"), survey[1])
 

@@ -152,6 +152,8 @@ def strips(along_m: float, across_m: float, up_m: float, *, photos: int = 8, lin
 
 def paired(context: PairContext, **keys: Any) -> PairContext:
     run(PairConfig(**keys), context)  # type: ignore[arg-type]
+    if context.refusal:
+        raise context.refusal
     return context
 
 

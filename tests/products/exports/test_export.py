@@ -166,7 +166,12 @@ class TestLas:
 
 class TestCopc:
     @pytest.mark.slow
-    def test_each_level_adds_detail(self, points: Path, table: pa.Table, tmp_path: Path) -> None:
+    def test_each_level_adds_detail(self, points: Path, table: pa.Table, tmp_path: Path, monkeypatch) -> None:
+        # So few points are one node, unless the leaves are small too.
+        export_points(PointDataset(points), tmp_path / "one.copc.laz")
+        with laspy.CopcReader.open(tmp_path / "one.copc.laz") as reader:
+            assert len(reader.query(level=0)) == COUNT
+        monkeypatch.setattr("epitransfer.pipeline.products.exports.las._LEAF_POINTS", 500)
         export_points(PointDataset(points), tmp_path / "p.copc.laz")
         with laspy.CopcReader.open(tmp_path / "p.copc.laz") as reader:
             las, coarse = reader.query(), reader.query(level=0)

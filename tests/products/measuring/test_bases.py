@@ -184,7 +184,7 @@ def test_zeros_in_the_gaps_of_a_base_give_no_volume(tmp_path):
 
 def test_words_numbers_and_files() -> None:
     given = [None, " Lowest", "-3.5", 0, "a/Design.TIF"]
-    assert [*map(parse_base, given)] == [GroundBase.PLANE, GroundBase.LOWEST, -3.5, 0.0, Path("a/Design.TIF")]
+    assert [*map(parse_base, given)] == [None, GroundBase.LOWEST, -3.5, 0.0, Path("a/Design.TIF")]
     for text in ("", "nan", "flat", "1e400", "10,5"):
         with pytest.raises(UsageError, match="E-VOLUME-03"):
             parse_base(text)

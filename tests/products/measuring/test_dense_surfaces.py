@@ -16,6 +16,7 @@ from epitransfer.pipeline.products.measuring.volume import ScaleErrors, read_gap
 from epitransfer.pipeline.products.rasters.grid import Grid
 from epitransfer.pipeline.products.rasters.gridding import PointCells
 from epitransfer.pipeline.products.rasters.surface import Surface, write_surface
+from tests.support.files.point_files import synthetic_columns, write_points
 from tests.support.scenes.terrain_scenes import CORNER, NOISE_M, ground, houses, write_heights
 from tests.support.scenes.volume_scenes import measure_all
 
@@ -82,3 +83,21 @@ def test_gaps_in_cells_of_millimetres_do_not_depend_on_the_window(tmp_path):
     gap_m = read_gap_sigmas(surface, window)
     assert gap_m.any()
     np.testing.assert_array_equal(gap_m, read_gap_sigmas(surface, surface.grid)[surface.grid.slices(window)])
+
+
+def test_an_uncertain_crown_stands_on_the_surface_with_its_sigma(tmp_path):
+    lawn = XY[(XY < 30.0).all(axis=1)]
+    crown = lawn[np.linalg.norm(lawn - 15.0, axis=1) < 3.0]
+    x, y = (CORNER + np.concatenate([lawn, crown])).T
+    is_crown = np.arange(len(x)) >= len(lawn)
+    sigma = np.where(is_crown, 7.0, NOISE_M).astype(np.float32)
+    quality = np.where(is_crown, 4, 1).astype(np.uint8)
+    columns = {"x": x, "y": y, "z": 7.0 * is_crown, "sigma_local_m": sigma, "sigma_z_m": sigma, "quality": quality}
+    write_points(tmp_path / "points", synthetic_columns(len(x)) | columns)
+
+    write_surface(PointDataset(tmp_path / "points", CORRELATION_M), tmp_path / "s.tif", 0.5)
+
+    with rasterio.open(tmp_path / "s.tif") as file:
+        on_crown, on_lawn = file.sample([CORNER + 15.0, CORNER + 5.0], [1, 2])
+    assert on_crown == pytest.approx([7.0, 7.0], abs=0.1)
+    assert on_lawn == pytest.approx([0.0, NOISE_M], abs=0.02)

@@ -15,6 +15,7 @@ from scipy.spatial import KDTree
 from epitransfer.pipeline.inputs.readers.text.outlines import SkippedOutline
 from epitransfer.pipeline.products.measuring.areas import Area
 from epitransfer.pipeline.products.report import pdf
+from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
 from epitransfer.pipeline.products.report.map_layers import build_map_layers, find_surface
 from epitransfer.pipeline.products.report.summary import build_overview, report_numbers
 from epitransfer.pipeline.quality.verdict import Doubt, Judgement, VerdictReason
@@ -54,13 +55,13 @@ def numbers(small_run):
 
 
 @pytest.mark.parametrize("doubt", Doubt)
-def test_every_doubt_is_told_without_settings(numbers, doubt):
+def test_every_doubt_is_told_without_settings(numbers, small_run, doubt):
     judgement = Judgement((VerdictReason(doubt, "set refine.mode"),))
     overview = build_overview(numbers | {"judgement": judgement})
     assert len(overview.doubts[0].split()) > 5
     assert not re.search(OPERATOR_WORDS, str(overview))
     assert {"Area", "Resolution (GSD)", "Coordinate system", "Shift"} <= dict(overview.lines).keys()
-    assert all(cell in numbers["answer"] for cell in overview.table[1])
+    assert all(cell in describe_accuracy(gathered(small_run).records) for cell in overview.table[1])
 
 
 def test_a_prediction_is_called_one(small_run):

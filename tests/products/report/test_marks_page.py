@@ -3,6 +3,7 @@
 import json
 import time
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import cv2
@@ -18,7 +19,7 @@ from epitransfer.pipeline.products.report.marks_page import render_marks_page
 from tests.support.browser import chromium, opened
 from tests.support.flights import epitransfer, run_flight, write_small_flight
 from tests.support.scenes.target_scenes import loosen, write_target_scene
-from tests.support.web_page import in_browser
+from tests.support.web_page import DESKTOP, PHONE, TABLET, in_browser, press_pointer
 
 pytestmark = [pytest.mark.slow, in_browser]
 MARKUP = '</script><img src=x onerror="document.title=1">'
@@ -47,13 +48,14 @@ class MarksPage:
     def images(self):
         return self.tab.value("[...document.querySelectorAll('figcaption .name')].map(one => one.textContent)")
 
-    def click(self, view, pixel):
-        x, y = self.tab.value(
+    def locate(self, view, pixel):
+        return self.tab.value(
             f"(tile => {{ const box = tile.canvas.getBoundingClientRect(), at = placement(tile).transformPoint("
             f"{{x: {pixel[0]}, y: {pixel[1]}}}); return [box.left + at.x, box.top + at.y]; }})(tiles[{view}])"
         )
-        for kind in ("mousePressed", "mouseReleased"):
-            self.tab.ask("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+
+    def click(self, view, pixel):
+        press_pointer(self.tab, self.locate(view, pixel), times=2)
 
     def save(self):
         file = self.downloads / "gcp_list.txt"
@@ -197,8 +199,44 @@ def test_proposals_lists_and_names(page, tmp_path):
     (tmp_path / "foreign.txt").write_text("EPSG:32617\n1 2 3 4 5 a.jpg z\n")
     page.open_list(tmp_path / "foreign.txt")
     assert "was not opened" in page.text("message")
+    rows = (tmp_path / "found.txt").read_text().splitlines()[1:]
+    for name, head in (("headless.txt", []), ("elsewhere.txt", ["EPSG:25832"])):
+        (tmp_path / name).write_text("\n".join([*head, *rows]))
+        page.open_list(tmp_path / name)
+        assert "was not opened: its first line" in page.text("message")
     page.press("u")
     assert MARKUP in {name for name, _ in marks_of(parse_control_points(page.save()))}
+
+
+@pytest.mark.parametrize("size", [DESKTOP, TABLET, PHONE])
+def test_a_click_chooses_and_only_a_drag_or_a_double_click_changes(page, tmp_path, size):
+    scene = write_target_scene(tmp_path / "photos", [("disc", 12)] * 6, seed=5, false_targets=False)
+    marked = replace(mark_survey(scene.survey, scene.site, Work()), outside=[MARKUP])
+    images = {photo.frame_id: f"DJI_20240601081200_{photo.frame_id}.jpg" for photo in scene.site.photos}
+    (tmp_path / "index.html").write_text(render_marks_page(marked, images, Path("run")), encoding="utf-8")
+    tab, press = page.tab, partial(press_pointer, page.tab, by_finger=size == PHONE)
+    tab.ask(
+        "Emulation.setDeviceMetricsOverride", width=size[0], height=size[1], deviceScaleFactor=1, mobile=size == PHONE
+    )
+    tab.ask("Emulation.setTouchEmulationEnabled", enabled=size == PHONE)
+    page.load(tmp_path / "index.html")
+    assert f"{MARKUP} is not on the map" in tab.value("document.querySelector('nav').textContent")
+    assert tab.value("document.documentElement.scrollWidth") == size[0]
+    places = "[...document.querySelectorAll('button, canvas')].map(a => a.getBoundingClientRect().toJSON())"
+    before, first = tab.value(places), tab.value("state.marks[0]")
+    pixel = np.array(first[0]["pixel"])
+
+    press(tab.value("(b => [b.x + 9, b.y + 9])(tiles[1].figure.lastChild.getBoundingClientRect())"))
+    assert tab.value("active") == 1
+    press(page.locate(0, pixel + 9.0))
+    assert tab.value("[active, state.marks[0]]") == [0, first]
+    press(page.locate(0, pixel), to=page.locate(0, pixel + 12.0))
+    assert tab.value("state.marks[0][0].pixel") == pytest.approx(pixel + 12.0, abs=0.5)
+    press(page.locate(0, pixel - 9.0), times=2)
+    assert tab.value("state.marks[0][0].pixel") == pytest.approx(pixel - 9.0, abs=0.5)
+    assert tab.value(places) == before
+    page.press("u", "u")
+    assert tab.value("[state.marks[0], earlier.length]") == [first, 0]
 
 
 def test_three_points_in_whole_photos_predict_the_others(page, tmp_path):

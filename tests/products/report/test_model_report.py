@@ -33,7 +33,7 @@ def report(request, small_run, tmp_path_factory):
 def test_it_opens_with_the_model_as_the_photos_see_it(report):
     page = report.read_text("utf-8")
     figures = re.findall(r'<figure id="(.*?)"', page)
-    assert figures[:2] == ["cloud", "flight"]
+    assert figures[:3] == ["cloud", "timeline", "flight"]
     assert figures.count("cloud") == 1
     assert page.index('<figure id="cloud"') < page.index("Technical details")
     figure = json.loads(re.search(r'(?s)<figure id="cloud".*?application/json">(.*?)</script>', page)[1])

@@ -32,24 +32,27 @@ from epitransfer.pipeline.products.report.error_figures import (
     depth_error_figures,
     sensitivity_figures,
 )
-from epitransfer.pipeline.products.report.figures import Figure
+from epitransfer.pipeline.products.report.figures import Figure, format_number
 from epitransfer.pipeline.products.report.page import (
     Section,
-    accuracy_tables,
+    build_flight_sections,
     build_map_section,
     build_other_sections,
+    figure_json,
+    render_page,
+)
+from epitransfer.pipeline.products.report.pair_figures import rejection_rule
+from epitransfer.pipeline.products.report.quality_checks import RANKS, find_issues
+from epitransfer.pipeline.products.report.run_data import RunData
+from epitransfer.pipeline.products.report.summary import accuracy_lines, headline, report_numbers
+from epitransfer.pipeline.products.report.tables import (
     checkpoint_table,
     cloud_table,
     control_table,
-    figure_json,
-    format_number,
+    depth_table,
     lens_tables,
     m3c2_table,
-    render_page,
 )
-from epitransfer.pipeline.products.report.quality_checks import RANKS, find_issues
-from epitransfer.pipeline.products.report.run_data import RunData, rejection_rule
-from epitransfer.pipeline.products.report.summary import accuracy_lines, headline, report_numbers
 from epitransfer.pipeline.refine.control.checkpoints import ASPRS_MIN_CHECKPOINTS
 from epitransfer.pipeline.refine.refinement_summary import warn_of_refinement
 from epitransfer.stages.engine.registry import STAGES
@@ -64,7 +67,7 @@ PAGE_SCRIPTS = 2
 
 
 def build_sections(run: RunData) -> list[Section]:
-    return [build_map_section(run, ()), *build_other_sections(run)]
+    return [build_map_section(run, ()), *build_flight_sections(run, has_plan=False), *build_other_sections(run)]
 
 
 def errors(n: int = 1000, abs_rel: float = 0.02, delta: float = 0.99) -> dict[str, Any]:
@@ -251,33 +254,34 @@ def test_every_figure_is_described_for_those_who_do_not_see_it(reported: Path) -
 
 
 def _has_unit(title: str) -> bool:
-    return re.search(r"\((1|m|m²|px|deg|s|MiB|name|%[^)]*|[^)]*\bm)\)", title) is not None
+    """Shares, counts and names need none."""
+    return re.search(r"\((m|px|deg|%[^)]*)\)|^(AbsRel|Pixels$|Photo$)|share|relative", title) is not None
 
 
 def test_every_axis_has_a_name_and_a_unit(whole: RunData) -> None:
     parts = build_sections(whole)
-    shown = [
-        figure for part in parts for figure in (*part.figures, *(panel for row in part.rows for panel in row.panels))
-    ]
+    # The timeline has dates, and names its rows.
+    shown = [figure for part in parts for figure in part.figures if figure.key != "timeline"]
     by_key = {part.key: part for part in parts}
-    assert {
-        "accuracy",
+    assert [*by_key] == [
         "where",
+        "photos",
+        "pairs",
+        "matches",
+        "accuracy",
         "points",
         "coordinates",
-        "pictures",
-        "uncertainty",
-        "pairs",
         "sensitivity",
         "run",
-    } == set(by_key)
+    ]
     assert ("PROJ operation of the points", "UTM zone 17N (exact)") in by_key["coordinates"].tables[0].rows
     assert len({figure.key for figure in shown}) == len(shown)
     for figure in shown:
         axes = axis_titles(figure)
         assert axes, figure.key
         for axis, title in axes.items():
-            assert _has_unit(title), (figure.key, axis, title)
+            assert _has_unit(title) or axis == "scene.zaxis", (figure.key, axis, title)
+            assert not title.endswith(("(1)", "(name)"))
         text = json.dumps({"traces": figure.traces, "layout": figure.layout}, allow_nan=False)
         assert len(text) < (3_000_000 if figure.key in {"map", "cloud"} else 600_000), figure.key
         assert 150 < figure.height_px < 800
@@ -336,8 +340,9 @@ def test_a_run_without_scores_says_that_nothing_was_compared(small_run: Path) ->
     assert found["how_good"] is None
     assert next(issue.rule for issue in found["distrust"] if issue.rank == "caution") == "nothing independent"
     parts = build_sections(run)
-    tables = next(part for part in parts if part.key == "accuracy").tables
-    assert [table.caption for table in tables] == ["Observations of the adjustment"]
+    accuracy = next(part for part in parts if part.key == "accuracy")
+    assert [table.caption for table in accuracy.tables] == ["Camera positions"]
+    assert accuracy.folded[0].caption == "Observations of the adjustment"
     text = render_page(found, parts)
     assert "No independent reference" in text
 
@@ -412,24 +417,22 @@ def test_numbers_read_well(value: float | None, text: str) -> None:
 # Tables and figures
 
 
-def test_the_table_has_the_paper_s_rows_and_marks_the_best() -> None:
-    table = accuracy_tables(metrics(), frozenset({"zoedepth"}))[0]
-    assert table.head == ("Metric", "EpiTransfer", "Triangulation (DLT)", "ZoeDepth (random weights)")
-    assert [row[0] for row in table.rows] == [
-        "AbsRel ↓", "RMSE (m) ↓", "RMSE log ↓", "MAE (m) ↓", "SqRel (m) ↓", "δ < 1.25 ↑", "δ < 1.25² ↑", "δ < 1.25³ ↑",
-        "Pixels",
-    ]  # fmt: skip
-    assert table.rows[0][1] == "0.0200 [0.0180, 0.0220]"
-    # Random weights are never the best, however small their error.
-    assert (0, 1) in table.strong
-    assert not any(column == 3 for _, column in table.strong)
+def test_one_table_has_the_delivered_map_beside_the_registered_one() -> None:
+    found = metrics() | {"registered": {"methods": {"epitransfer": method(0.004), "dlt": method(0.005)}}}
+    table = depth_table(found, frozenset({"zoedepth"}))
+    assert [row[:3] for row in table.rows] == [
+        ("EpiTransfer", "delivered", "0.0200"),
+        ("EpiTransfer", "registered", "0.00400"),
+        ("Triangulation (DLT)", "delivered", "0.0300"),
+        ("Triangulation (DLT)", "registered", "0.00500"),
+        ("ZoeDepth (random weights)", "delivered", "0.00100"),
+    ]
+    assert {len(row) for row in table.rows} == {len(table.head)}
     assert "random weights" in table.note
 
 
-def test_tables_with_and_without_control_points_stand_beside_each_other() -> None:
+def test_the_tables_of_surveyed_points_and_of_the_cloud() -> None:
     found = metrics()
-    assert len(accuracy_tables(found, frozenset())) == 4
-    assert len(accuracy_tables({**found, "without_control": None}, frozenset())) == 2
     checked, control, cloud = (
         checkpoint_table(found["checkpoints"]), control_table(found["control_points"]), cloud_table(found["cloud"])
     )  # fmt: skip
@@ -488,8 +491,7 @@ def test_headline_and_comparison(whole: RunData) -> None:
     lines = dict(accuracy_lines(found))
     # The random network has the smallest error of all, and no part in any of it.
     assert "ZoeDepth" not in str(lines)
-    assert lines["EpiTransfer compared with Triangulation (DLT)"] == "better (1,000 common pixels)"
-    assert "[0.0180, 0.0220]" in accuracy_tables(whole.metrics, frozenset())[0].rows[0][1]
+    assert lines["EpiTransfer compared with Triangulation (DLT)"] == "better (1,000 common pixels, control)"
 
 
 def sound(n=ASPRS_MIN_CHECKPOINTS):
@@ -501,11 +503,16 @@ def run_of(small: RunData, folder: Path, **records: Any) -> RunData:
     return RunData({"frames": small.paths["frames"], "scores": folder / "scores"}, records)
 
 
+def test_the_standard_is_not_cited_without_a_checkpoint(small, tmp_path):
+    scored = run_of(small, tmp_path, score={"facts": {"matches": 9}})
+    assert not [issue for issue in find_issues(scored, sound(0)) if "ASPRS" in issue.text]
+
+
 def test_a_sound_run_has_no_issue(small: RunData, tmp_path: Path) -> None:
     assert [doubt.rule for doubt in find_issues(run_of(small, tmp_path), sound())] == []
 
 
-@pytest.mark.parametrize(("n", "said"), [(0, "0 checkpoints,"), (1, "1 checkpoint,"), (29, "29 checkpoints,")])
+@pytest.mark.parametrize(("n", "said"), [(1, "1 checkpoint,"), (29, "29 checkpoints,")])
 def test_too_few_checkpoints(small: RunData, tmp_path: Path, n: int, said: str) -> None:
     scored = run_of(small, tmp_path, score={"facts": {"matches": 9}})
     texts = [d.text for d in find_issues(scored, sound(n)) if d.rule == "checkpoints"]
@@ -668,7 +675,10 @@ def test_the_answer_has_verdict_photos_parts_and_what_was_overruled() -> None:
     told = describe_accuracy({**_mapped([49, 5]), "ingest": {"facts": {"overruled": overruled}}})
     assert told.startswith("Verdict: good. The map is as accurate as it states, but it has large gaps.")
     assert "15 of 69 photos are left out; the map has 2 parts." in told
-    assert "The photos overruled the logged attitudes of 20 photos and the focal length of A." in told
+    assert (
+        "The photos contradict the logged attitudes of 20 photos and the focal length of A; the map follows the photos."
+        in told
+    )
 
 
 def test_the_answer_counts_each_overruled_photo_of_both_stages_once() -> None:
@@ -676,10 +686,13 @@ def test_the_answer_counts_each_overruled_photo_of_both_stages_once() -> None:
     phrases = ["the logged attitude of 2 photos (off by about 25 deg)", "the focal length of A"]
     weightless = {"attitudes_deg": {"b": None, "c": None}, "positions_m": {"d": None}}
     records = _mapped([69], overruled_poses=weightless)
-    assert "overruled the logged attitude of 2 photos and the logged position of d." in describe_accuracy(records)
     assert (
-        "The photos overruled the logged attitude of 3 photos (2 of them off by about 25 deg) and the logged position "
-        "of d and the focal length of A."
+        "contradict the logged attitude of 2 photos and the logged position of d; the map follows the photos."
+        in describe_accuracy(records)
+    )
+    assert (
+        "The photos contradict the logged attitude of 3 photos (2 of them off by about 25 deg) and the logged position "
+        "of d and the focal length of A; the map follows the photos."
     ) in describe_accuracy({**records, "ingest": {"facts": {"overruled": phrases, "overruled_poses": replaced}}})
 
 

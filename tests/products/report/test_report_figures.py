@@ -20,13 +20,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 from pyproj import CRS, Transformer
+from scipy.spatial import KDTree
 
+from docs import paper_photos
 from epitransfer.pipeline.core.flight import numpy_column, numpy_columns
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bytes, Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.points.geoparquet import PointDataset, tile_table, write_dataset
-from epitransfer.pipeline.products.report import error_figures, map_figures, photo_figures
+from epitransfer.pipeline.products.report import error_figures, map_figures
 from epitransfer.pipeline.products.report.error_figures import cell_means, read_depth_errors
 from epitransfer.pipeline.products.report.figures import (
     DEPTH_COLORMAP,
@@ -38,6 +40,7 @@ from epitransfer.pipeline.products.report.figures import (
     plotly_colorscale,
     plotly_float32,
 )
+from epitransfer.pipeline.products.report.flight_figures import MOST_MAP_POINTS, plan_figures
 from epitransfer.pipeline.products.report.map_figures import subsample_points
 from epitransfer.pipeline.products.report.map_layers import build_map_layers
 from epitransfer.pipeline.products.report.photo_figures import (
@@ -56,6 +59,10 @@ from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.report_figures import axis_titles
 
 RED = np.array([[255, 0, 0]], np.uint8)
+
+
+def plan_of(run):
+    return plan_figures(run)[0]
 
 
 def decoded(spec: Mapping[str, str]) -> AnyArray:
@@ -249,19 +256,19 @@ def test_points_are_thinned_evenly(tmp_path: Path) -> None:
 
 
 def test_frames_are_on_the_map_where_their_photos_say(run: RunData) -> None:
-    figure = map_figures.flight_figure(run)
-    frames = next(trace for trace in figure.traces if trace["name"] == "frames")
+    figure = plan_of(run)
+    frames = next(trace for trace in figure.traces if trace["name"] == "photos")
     assert frames["text"] == run.poses.column("frame_id").to_pylist()
-    assert "UTM zone 17N" in axis_titles(figure)["xaxis"]
+    assert axis_titles(figure)["xaxis"] == "easting (m)"
     longitude, latitude = (numpy_column(run.frames, name) for name in ("longitude_deg", "latitude_deg"))
     east, north = Transformer.from_crs("EPSG:4326", "EPSG:32617", always_xy=True).transform(longitude, latitude)
     off = np.hypot(decoded(frames["x"]) - east, decoded(frames["y"]) - north)
     # Refinement moves frames by less than what their positions are known to.
     assert off.max() < 1.0
     points = next(trace for trace in figure.traces if trace["name"] == "points")
-    assert 100 < len(decoded(points["x"])) <= map_figures.MOST_MAP_POINTS
+    assert 100 < len(decoded(points["x"])) <= MOST_MAP_POINTS
     # The drone flies ahead, and looks at what it sees.
-    sight = next(trace for trace in figure.traces if trace["name"] == "view direction")
+    sight = next(trace for trace in figure.traces if trace["name"] == "viewing direction")
     ends = np.column_stack([decoded(sight["x"]), decoded(sight["y"])]).reshape(-1, 3, 2)
     assert np.isnan(ends[:, 2]).all()
     middle = np.array([decoded(points["x"]).mean(), decoded(points["y"]).mean()])
@@ -299,10 +306,10 @@ def test_without_photos_the_map_opens_on_the_surface(run: RunData, tmp_path: Pat
 
 @pytest.mark.costly
 def test_a_photo_without_depths_is_marked_as_left_out(run: RunData, tmp_path: Path) -> None:
-    assert "photos left out" not in [trace["name"] for trace in map_figures.flight_figure(run).traces]
+    assert "photos left out" not in [trace["name"] for trace in plan_of(run).traces]
     name, depths = run.poses.column("frame_id")[0].as_py(), pq.read_table(run.paths["depths"])
     pq.write_table(depths.filter(~pc.match_substring(pc.field("pair_id"), name)), tmp_path / "part.parquet")
-    figure = map_figures.flight_figure(RunData({**run.paths, "depths": tmp_path}, run.records))
+    figure = plan_of(RunData({**run.paths, "depths": tmp_path}, run.records))
     assert next(trace["text"] for trace in figure.traces if trace["name"] == "photos left out") == [name]
     marks = build_preview(RunData({**run.paths, "depths": tmp_path}, run.records), build_map_layers(run))["marks"]
     assert [one["name"].partition(":")[0] for one in marks if one["kind"] == "photo left out"] == [name]
@@ -317,19 +324,23 @@ def test_checkpoints_are_marked_as_such(run: RunData) -> None:
     assert checked["K1"] == pytest.approx(map_frame(run).from_enu(np.zeros(3))[:2])
 
 
-def test_pairs_are_drawn_selected_and_rejected(run: RunData) -> None:
-    figure = map_figures.flight_figure(run)
-    selected = int(pc.sum(run.pairs.column("selected")).as_py())
-    for name, count in (("selected pairs", selected), ("rejected pairs", run.pairs.num_rows - selected)):
-        trace = next(trace for trace in figure.traces if trace["name"] == name)
-        assert len(decoded(trace["x"])) == 3 * count
+def test_selected_pairs_are_drawn(run: RunData) -> None:
+    trace = next(trace for trace in plan_of(run).traces if trace["name"] == "selected pairs")
+    assert len(decoded(trace["x"])) == 3 * pc.sum(run.pairs.column("selected")).as_py()
+
+
+def test_far_points_do_not_set_the_extent_of_the_plan(run):
+    plan = plan_of(run)
+    photos = next(trace for trace in plan.traces if trace["name"] == "photos")
+    extent = max(np.ptp(decoded(photos[axis])) for axis in "xy")
+    assert max(np.ptp(plan.layout[f"{axis}axis"]["range"]) for axis in "xy") < 2.0 * extent
 
 
 def test_surveyed_points_are_on_the_map_where_the_scores_tell_their_place(run: RunData, tmp_path: Path) -> None:
     assert run.metrics is not None
     told = {**run.metrics, "control_points": {"by_point": {"C1": {"position_m": [0.0, 0.0, 0.0]}}}}
     (tmp_path / "metrics.json").write_text(json.dumps(told))
-    figure = map_figures.flight_figure(RunData({**run.paths, "scores": tmp_path}, run.records))
+    figure = plan_of(RunData({**run.paths, "scores": tmp_path}, run.records))
     trace = next(trace for trace in figure.traces if trace["name"] == "control points")
     assert trace["text"] == ["C1"]
     origin = map_frame(run).from_enu(np.zeros(3))
@@ -340,7 +351,10 @@ def test_the_buttons_of_the_cloud_recolour_its_points(run: RunData) -> None:
     figure = map_figures.cloud_figures(run)[0]
     points, cameras = figure.traces
     n = len(decoded(points["x"]))
-    assert n == PointDataset(run.paths["points"]).rows <= map_figures.MOST_CLOUD_POINTS
+    # A few far points would set the extent, and the caption counts them.
+    rows = PointDataset(run.paths["points"]).rows
+    assert 0.99 * rows < n <= rows
+    assert f"{n:,} of {rows:,}" in figure.caption
     assert points["x"]["dtype"] == "f4"
     buttons = figure.layout["updatemenus"][0]["buttons"]
     assert [button["label"] for button in buttons] == ["photo colours", "height", "sigma"]
@@ -353,10 +367,9 @@ def test_the_buttons_of_the_cloud_recolour_its_points(run: RunData) -> None:
     corner = map_frame(run).offset_m
     for value in corner[:2]:
         assert f"{value:,.0f}" in figure.caption
-    low, high = np.array(PointDataset(run.paths["points"]).bounds).reshape(2, 3)
+    stored = np.column_stack(list(pq.read_table(run.paths["points"], columns=list("xyz")).to_pydict().values()))
     found = np.column_stack([decoded(points[axis]) for axis in "xyz"]) + corner
-    np.testing.assert_allclose(found.min(axis=0), low, atol=0.02)
-    np.testing.assert_allclose(found.max(axis=0), high, atol=0.02)
+    assert KDTree(stored).query(found)[0].max() < 0.02
     assert len(set(cameras["text"])) == run.poses.num_rows
 
 
@@ -378,19 +391,19 @@ def test_the_worst_the_median_and_the_best_frame_are_among_those_shown(run: RunD
     assert run.metrics is not None
     per_frame = run.metrics["methods"]["epitransfer"]["per_frame"]
     ranked = sorted((one for one in per_frame if one["all"]["n"]), key=lambda one: float(one["all"]["abs_rel"]))
-    chosen = photo_figures.select_frames(run)
-    assert len(chosen) == min(photo_figures.MAX_SHOWN_FRAMES, len(per_frame))
+    chosen = paper_photos.select_frames(run)
+    assert len(chosen) == min(paper_photos.MAX_SHOWN_FRAMES, len(per_frame))
     assert list(chosen) == sorted(chosen)
     assert chosen[ranked[-1]["frame_id"]].startswith("largest error")
     assert chosen[ranked[0]["frame_id"]].startswith("smallest error")
     assert sum(why.startswith("median error") for why in chosen.values()) == 1
-    plain = photo_figures.select_frames(without(run, "scores"))
+    plain = paper_photos.select_frames(without(run, "scores"))
     assert set(plain.values()) == {"evenly spread selection"}
     assert list(plain) == list(chosen)
 
 
 def test_a_row_has_the_photo_every_method_and_the_errors(run: RunData) -> None:
-    rows = photo_figures.overlay_rows(run)
+    rows = paper_photos.overlay_rows(run)
     methods = list(run.setting("depth", "methods"))
     for row in rows:
         names = [figure.key.removeprefix(f"overlay-{row.frame_id}-") for figure in row.panels]
@@ -404,7 +417,7 @@ def test_a_row_has_the_photo_every_method_and_the_errors(run: RunData) -> None:
 
 
 def test_depths_are_painted_at_their_pixels_and_nowhere_else(run: RunData) -> None:
-    row = photo_figures.overlay_rows(run)[0]
+    row = paper_photos.overlay_rows(run)[0]
     photo, published = row.panels[0], row.panels[1]
     table = pq.read_table(run.paths["depths"])
     mine = table.filter(
@@ -435,7 +448,7 @@ def test_depths_are_painted_at_their_pixels_and_nowhere_else(run: RunData) -> No
 def test_errors_are_coloured_by_their_sign(run: RunData, tmp_path: Path) -> None:
     for sign, colder in ((1.0, 0), (-1.0, 2)):
         folder = _scores_with(run, tmp_path / f"{sign}", lambda r, sign=sign: r * (1.0 + 0.1 * sign))
-        row = photo_figures.overlay_rows(RunData({**run.paths, "scores": folder}, run.records))[0]
+        row = paper_photos.overlay_rows(RunData({**run.paths, "scores": folder}, run.records))[0]
         figure = next(one for one in row.panels if one.key.endswith("epitransfer-error"))
         assert figure.traces[0]["marker"]["cmax"] == pytest.approx(10.0)
         picture = picture_of(figure).astype(int)
@@ -462,7 +475,7 @@ def _scores_with(run: RunData, folder: Path, depth_of: Any, name: str | None = N
 def test_a_learned_method_is_shown_from_its_scored_pixels(run: RunData, tmp_path: Path) -> None:
     folder = _scores_with(run, tmp_path / "scores", lambda r: 1.5 * r, "zoedepth")
     scored = RunData({**run.paths, "scores": folder}, run.records)
-    row = photo_figures.overlay_rows(scored)[0]
+    row = paper_photos.overlay_rows(scored)[0]
     assert "ZoeDepth" in [figure.title for figure in row.panels]
     spread = error_figures.error_map_figures(scored)[0]
     zoe = next(trace for trace in spread.traces if trace["name"].startswith("ZoeDepth"))
@@ -473,13 +486,13 @@ def test_without_scores_there_are_no_errors_and_without_photos_the_ground_is_gre
     bare = without(run, "scores", "points")
     assert error_figures.error_map_figures(bare) == []
     assert map_figures.cloud_figures(bare) == []
-    figure = map_figures.flight_figure(bare)
+    figure = plan_of(bare)
     assert axis_titles(figure) == {"xaxis": "east of the origin (m)", "yaxis": "north of the origin (m)"}
     assert "points" not in [trace["name"] for trace in figure.traces]
     ingest = {**run.records["ingest"], "facts": {**run.records["ingest"]["facts"], "photo_root": "/nowhere"}}
     # In another folder there are no previews either.
     lost = replace(bare, paths={**bare.paths, "images": tmp_path / "images"}, records={**run.records, "ingest": ingest})
-    for row in photo_figures.overlay_rows(lost):
+    for row in paper_photos.overlay_rows(lost):
         assert not any(figure.key.endswith("error") for figure in row.panels)
         assert "missing" in row.panels[0].caption
         assert picture_of(row.panels[0]).std() < 1.0
@@ -487,7 +500,7 @@ def test_without_scores_there_are_no_errors_and_without_photos_the_ground_is_gre
 
 
 def test_without_depths_there_are_no_rows(run: RunData) -> None:
-    assert photo_figures.overlay_rows(without(run, "depths")) == []
+    assert paper_photos.overlay_rows(without(run, "depths")) == []
 
 
 # Errors

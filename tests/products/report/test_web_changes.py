@@ -77,7 +77,7 @@ def test_both_flights_are_linked_and_measured(site, size):
         page.click(beside, pile)
         rises = page.all_numbers("Rise", -1)
         assert rises[1] - rises[0] == pytest.approx(3.4, abs=0.5)
-        assert tab.value("document.querySelectorAll('#results path').length") == 2
+        assert tab.value("document.querySelectorAll('#results path:not(.filled)').length") == 2
         page.choose("layer", "Sigma")
         assert tab.value("document.querySelector('#later img[src*=later_sigma_]').naturalWidth") == 512
         page.press("changes")

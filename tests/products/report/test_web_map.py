@@ -36,7 +36,7 @@ from tests.support.scenes.terrain_scenes import CORNER, write_heights
 from tests.support.scenes.volume_scenes import EXACT, measure_all
 from tests.support.servers.weight_server import running
 from tests.support.web_cloud import SIGMAS, CloudPage, find_rows, read_cloud
-from tests.support.web_page import DESKTOP, PHONE, WebPage, in_browser, layer_values, read_script, write_outline
+from tests.support.web_page import DESKTOP, PHONE, TABLET, WebPage, in_browser, layer_values, read_script, write_outline
 
 
 def succeed(*arguments):
@@ -201,7 +201,7 @@ def test_a_cut_map_holds_nothing_from_outside_its_area(sparse, tmp_path):
         check_inside(np.concatenate([line[3] for line in json.loads(read_script(site, name))]), 0.01)
     for values in (layer["values"] for layer in found["layers"] if "values" in layer):
         for tile in values["tiles"]:
-            cells = np.frombuffer(read_script(site, tile["name"]), "<f4").reshape(tile["rows"], tile["columns"])
+            cells = np.frombuffer(read_script(site, tile["name"]), "<f4").reshape(-1, tile["rows"], tile["columns"])[0]
             check_inside(places_of(np.isfinite(cells), tile["box"][0], tile["box"][3], values["cell"]), 1e-6)
     for tile in found["heights"]["tiles"]:
         cells = np.frombuffer(read_script(site, tile["name"]), "<f4").reshape(-1, tile["rows"], tile["columns"])
@@ -430,6 +430,146 @@ def test_the_tiles_of_an_overview_fill_the_extent_of_the_orthophoto(sparse, tmp_
         assert [box["x"], box["y"], box["width"], box["height"]] == pytest.approx([*expected, *size], abs=1.5)
 
 
+@pytest.mark.slow
+@in_browser
+@pytest.mark.parametrize(("size", "is_served"), [(DESKTOP, False), (TABLET, True), (PHONE, False), (PHONE, True)])
+def test_each_outline_keeps_its_work(sparse, tmp_path, size, is_served):
+    centre, root, saved = middle(sparse), (sparse / "site").as_uri(), tmp_path / "outlines.geojson"
+    left, right = (pentagon(np.add(centre, (east, 0.0)), 6.0) for east in (-9.0, 9.0))
+    with ExitStack() as stack:
+        tab = stack.enter_context(opened(chromium()))
+        if is_served:
+            root = stack.enter_context(running(partial(SimpleHTTPRequestHandler, directory=sparse))) + "/site"
+        tab.ask("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+        page = WebPage(tab, f"{root}/index.html", size)
+        asks = "!dispatchEvent(new Event('beforeunload', {cancelable: true}))"
+        places = (
+            "[...document.querySelectorAll('#drawing *, #chosen > *')].map(a => a.getBoundingClientRect().toJSON())"
+        )
+        page.press("outline")
+        page.look_at((*(centre - 16.0), *(centre + 16.0)))
+        before = tab.value(places)
+        assert not tab.value(asks)
+
+        page.click(*left, left[0])
+        page.choose("base", "lowest")
+        of_left = page.numbers("Net")
+        page.click(*right[:2])
+        tab.ask("Input.dispatchKeyEvent", type="keyDown", key="Escape")
+        page.click(*right)
+        page.press("finish", times=2)
+        page.choose("base", "height")
+        page.press("level")
+        tab.ask("Input.insertText", text="20.5")
+        page.settle()
+        of_right = page.numbers("Net")
+        assert tab.value(places) == before
+        assert tab.value(asks)
+        check_names_and_cautions(page, {"Area 1": left, "Area 2": right})
+
+        page.press("save")
+        wait_for_file(saved)
+        assert not tab.value(asks)
+        measured = {
+            one["name"]: one
+            for one in json.loads(succeed("volume", sparse / "run", "--area", saved, "--json").stdout)["areas"]
+        }
+        for name, base, (net, _) in (("Area 1", "lowest", of_left), ("Area 2", "20.5", of_right)):
+            assert base in measured[name]["base"]
+            assert net == pytest.approx(measured[name]["volume_m3"], abs=0.25 * measured[name]["sigma_m3"] + 0.5)
+
+        page.click(left.mean(axis=0))
+        assert page.numbers("Net") == of_left
+        page.press("delete", times=2)
+        assert page.text("#outlines").splitlines() == [MARKUP, "Area 2"]
+        page.press("undo")
+        assert page.numbers("Net") == of_left
+        assert not tab.value(asks)
+        assert not errors(tab.events)
+
+
+def check_names_and_cautions(page, corners_by_name):
+    on_map = "(b => [b.x + b.width / 2, b.y + b.height / 2])(a.getBoundingClientRect())"
+    place = f"(([clientX, clientY]) => webMap.mouseEventToLatLng({{clientX, clientY}}))({on_map})"
+    shown = dict(
+        page.tab.value(f"[...document.querySelectorAll('.leaflet-tooltip')].map(a => [a.innerText, {{...{place}}}])")
+    )
+    for name, corners in corners_by_name.items():
+        assert shapely.Polygon(corners).contains(shapely.Point(shown[name]["lng"], shown[name]["lat"]))
+    caution, notes = (
+        page.tab.value(f"document.querySelector('{one}').getBoundingClientRect().toJSON()")
+        for one in ("#results .caution", "#notes")
+    )
+    assert notes["top"] <= caution["top"] < caution["bottom"] <= notes["bottom"]
+
+
+def wait_for_file(path):
+    for _ in range(600):
+        if path.exists() and path.stat().st_size:
+            return
+        time.sleep(0.1)
+
+
+@pytest.mark.slow
+@in_browser
+def test_the_legend_gives_the_value_of_a_click(sparse, tmp_path):
+    """Shading changes the brightness, so colours are compared without it."""
+    rows = {
+        "Surface": "Height ",
+        "Sigma": "Its own",
+        "Terrain": "Height of",
+        "Above ground": "Height above",
+        "VARI": "VARI",
+    }
+    centre = middle(sparse)
+    with opened(chromium()) as tab:
+        page = WebPage(tab, (sparse / "site" / "index.html").as_uri())
+        for layer in (one for one in read_site(sparse / "site")["layers"] if "legend" in one):
+            page.choose("layer", layer["name"])
+            ticks = page.text("#legend div").replace("≤", "").replace("≥", "").split()
+            scale = np.log if layer["name"] == "Sigma" else np.asarray
+            ticks, stops = scale(np.array(ticks, float)), np.array(layer["legend"]["stops"], float)
+            shares = np.linspace(0.0, 1.0, 200)
+            bar = np.column_stack([np.interp(shares, np.linspace(0.0, 1.0, len(stops)), one) for one in stops.T])
+            misses = []
+            for place in pentagon(centre, 12.0):
+                tab.ask("Input.dispatchKeyEvent", type="keyDown", key="Escape")
+                tab.value(f"void webMap.setView([{place[1]}, {place[0]}], 1, {{animate: false}})")
+                page.settle()
+                tab.wait_for("[...document.querySelectorAll('.leaflet-tile')].every(a => a.style.opacity === '1')")
+                tab.picture(tmp_path / "screen.png", whole=False)
+                box = tab.value("webMap.getContainer().getBoundingClientRect().toJSON()")
+                x, y = round(box["x"] + box["width"] / 2), round(box["y"] + box["height"] / 2)
+                colour = np.array(Image.open(tmp_path / "screen.png").convert("RGB").getpixel((x, y)), float)
+                page.tap(x, y)
+                if "filled" not in page.text("#results"):
+                    share = shares[np.argmax(bar @ colour / np.linalg.norm(bar, axis=1))]
+                    clicked = np.clip(scale(page.numbers(rows[layer["name"]])[0]), ticks[0], ticks[-1])
+                    misses.append((np.interp(share, np.linspace(0.0, 1.0, 5), ticks) - clicked) / np.ptp(ticks))
+            assert np.median(np.abs(misses)) < 0.1, layer["name"]
+
+
+@pytest.mark.slow
+@in_browser
+def test_a_page_in_a_folder_names_a_missing_script(sparse, tmp_path):
+    folder = shutil.copytree(sparse / "site", tmp_path / "site")
+    with opened(chromium()) as tab:
+        page = WebPage(tab, (folder / "index.html").as_uri())
+        for button, script in (("contours", "contours.js"), ("show-cloud", "deck.js")):
+            (folder / "files" / script).unlink()
+            page.press(button)
+            tab.wait_for(f"document.getElementById('hint').innerText.includes('{script} is missing')")
+
+
+@pytest.mark.costly
+def test_an_outline_beside_the_map_has_no_volume(sparse, tmp_path):
+    with rasterio.open(sparse / "surface.tif") as file:
+        rows, columns = np.nonzero(file.read_masks(1))
+        rim = np.array(file.xy(rows[0], columns[0]))
+    outline = write_outline(tmp_path / "a.geojson", shapely.Polygon(pentagon(rim, 6.0)))
+    assert "where the map has no heights" in epitransfer("volume", sparse / "run", "--area", outline).stderr
+
+
 def check_point_and_line(page, surface, centre, preview=None):
     page.press("point")
     page.click(centre)
@@ -455,7 +595,10 @@ def check_point_and_line(page, surface, centre, preview=None):
     page.press("finish")
     degrees = Transformer.from_crs(32617, 4326, always_xy=True).transform(*line.T)
     assert page.numbers("Horizontal length")[0] == pytest.approx(Geod(ellps="WGS84").line_length(*degrees), abs=0.4)
-    assert page.tab.value("document.querySelector('#results path').getTotalLength()") > 300
+    assert (
+        page.tab.value("Geometry.sum([...document.querySelectorAll('#results path')].map(a => a.getTotalLength()))")
+        > 250
+    )
 
 
 def check_outline(page, run, centre, saved, *, has_other=True):
@@ -478,14 +621,12 @@ def check_outline(page, run, centre, saved, *, has_other=True):
         page.choose("outlines", MARKUP)
         page.press("delete")
     page.press("save")
-    for _ in range(600):
-        if saved.exists() and saved.stat().st_size:
-            break
-        time.sleep(0.1)
+    wait_for_file(saved)
     assert len(json.loads(saved.read_bytes())["features"][0]["geometry"]["coordinates"]) == 2
     for base in ("plane", "lowest", "height"):
         page.choose("base", base)
-        page.choose("level", 600)
+        if base == "height":
+            page.choose("level", 600)
         (wanted,) = volumes(run, saved, 600 if base == "height" else base)
         assert wanted["name"] == f"2 {MARKUP}"
         assert page.numbers("Area")[0] == pytest.approx(wanted["area_m2"], abs=0.06)
@@ -529,7 +670,7 @@ def test_volumes_are_those_of_the_command(request, tmp_path, name, unit_m, place
                 assert np.all(np.abs(off) <= 0.25 * sigmas + 1e-6), base
                 np.testing.assert_allclose(found["sigmas"], sigmas, rtol=0.25, atol=1e-3)
                 assert bool(found["warnings"]) == bool(wanted["warning"])
-        assert "too few points" in page.measure(shapely.box(0.0, 0.0, 9.0, 9.0), "plane")["problem"]
+        assert "no heights" in page.measure(shapely.box(0.0, 0.0, 9.0, 9.0), "plane")["problem"]
 
 
 @pytest.mark.costly

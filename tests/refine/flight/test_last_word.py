@@ -35,7 +35,10 @@ def test_only_right_logged_values_return():
 def test_the_summary_names_only_what_stands_at_the_end():
     ingested = IngestFacts(overruled_poses=OverruledPoses(positions_m={"right": 16.0, "lost": 20.0, "wrong": 90.0}))
     facts = RunFacts(ingest=ingested, refine=RefineFacts(positions_restored=["right"], frames_lost=["lost"]))
-    assert find_overruled(facts) == "The photos overruled the logged position of wrong (off by about 90 m)."
+    assert (
+        find_overruled(facts)
+        == "The photos contradict the logged position of wrong (off by about 90 m); the map follows the photos."
+    )
 
 
 def test_a_fold_contradicts_both_the_log_and_a_pair():

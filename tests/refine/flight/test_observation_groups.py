@@ -8,7 +8,7 @@ import pytest
 from epitransfer.pipeline.core.facts import RefineFacts, RunFacts
 from epitransfer.pipeline.core.flight import FirstPose
 from epitransfer.pipeline.core.geometry.poses import PoseSigmas
-from epitransfer.pipeline.products.report.page import group_tables
+from epitransfer.pipeline.products.report.tables import group_tables
 from epitransfer.pipeline.refine.variance_test import LIMIT, measure_excess
 from tests.support.scenes.refinement_scenes import CAMERA, OWN
 from tests.support.truth.control_draws import mark_points

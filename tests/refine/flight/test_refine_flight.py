@@ -567,13 +567,20 @@ def test_knots_span_the_flight() -> None:
     times = np.array([1000.0, 1090.0, np.nan, 1150.0, 1240.0])
     shared = model_systematic_errors(poses, times)
     assert (shared.knot_s[0], shared.knot_s[-1]) == (1000.0, 1240.0)
-    steps = np.diff(shared.knot_s)
+    steps = np.diff(shared.knot_s)[shared.knot_index]
     assert np.all(steps <= 30.0 + 1e-9)
     at = (1.0 - shared.knot_weight) * shared.knot_s[shared.knot_index] + shared.knot_weight * shared.knot_s[
         shared.knot_index + 1
     ]
     known = np.isfinite(times)
     np.testing.assert_allclose(at[known], times[known])
+
+
+def test_years_between_the_times_of_one_sortie_need_no_knots() -> None:
+    poses = [replace(pose, sortie=1) for pose in logged(straight(4), Errors.none(4)).values()]
+    shared = model_systematic_errors(poses, np.array([0.0, 2.0, 7.7e8, 7.7e8 + 2.0]))
+    assert len(shared.knot_s) == 4
+    assert not shared.drift_correlation[1].any()
 
 
 def test_level_axes_of_a_camera_looking_anywhere() -> None:

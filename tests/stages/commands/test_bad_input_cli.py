@@ -112,8 +112,10 @@ def test_one_photo_alone(small_flight: Path, tmp_path: Path, spoken: Callable[..
             "first_poses",
             "frames",
             "overlaps",
+            "pairs",
             "tie_matches",
             "tie_points",
+            "timeline",
             "tracks",
         )
     ]

@@ -126,7 +126,9 @@ def test_config_shows_the_settings_that_the_manual_lists(capsys: pytest.CaptureF
         if suffix := re.search(r"(?<!_per)_(m|px|deg|s)$", key):
             assert entry["unit"] == suffix[1], key
     page = "\n".join(runpy.run_path(str(Path(__file__).parents[3] / "docs" / "reference.py"))["settings"]())
-    assert re.findall(r"^\| `(\w+)`", page, re.MULTILINE) == [key.partition(".")[2] for key in settings]
+    listed = re.findall(r"^  (\w+)", spoken(capsys, "config")[1], re.MULTILINE)
+    assert re.findall(r"^\| `(\w+)`", page, re.MULTILINE) == listed
+    assert listed.count("max_failed_share") == 3
     assert "max_range_m" in spoken(capsys, "config", "depth")[1]
     assert spoken(capsys, "config", "nosuch")[0] == 2
 
@@ -224,18 +226,15 @@ def test_status_of_a_fresh_run(small_run: Path, capsys: pytest.CaptureFixture[st
 @pytest.mark.costly
 def test_a_run_ends_with_its_verdict_short_lines_and_a_command_that_works(small_run: Path, tmp_path: Path) -> None:
     run = copied(small_run, tmp_path / "my run")
-    # Only a map that is clearly off its tiles gets the hint to tie it.
+    # Whoever asks for a score wants no tie, also for a map that is clearly off its tiles.
     change_manifest(run, lambda found: found["stages"]["score"]["facts"]["registration"]["up_m"].update(value=0.5))
     said = epitransfer("run", "--out", run, "--jobs", "1", cwd=tmp_path).stdout
     assert said.startswith("Verdict: good.\n")
     assert len(said.splitlines()) <= 22
     assert epitransfer("status", run, cwd=tmp_path).stdout.startswith(said)
     assert (tmp_path / re.search("Open (.*)", said)[1]).is_file()
-    assert "in workflow.toml, under [refine]: reference = " in said
-    # A run without a workflow file gets a command.
+    assert "reference =" not in said
     change_manifest(run, lambda found: found.pop("source"))
-    said = epitransfer("run", "--out", run, "--jobs", "1", cwd=tmp_path).stdout
-    assert shlex.split(said.partition(" epitransfer ")[2])[:4] == ["run", "--out", "my run", "--reference"]
     said = epitransfer("run", "--out", run, "--set", "score=none", "--jobs", "1", cwd=tmp_path).stdout
     assert max(map(len, said.splitlines())) <= 80
     assert epitransfer(*shlex.split(said.partition(" epitransfer ")[2]), cwd=tmp_path).returncode == 0

@@ -7,15 +7,18 @@ from importlib.metadata import version
 from itertools import count
 from pathlib import Path
 
+import cv2
 import duckdb
 import geopandas
 import laspy
+import numpy as np
 import pandas as pd
 import pyarrow.parquet as pq
 import pystac
 import pytest
 import rasterio
 from pystac.validation import JsonSchemaSTACValidator
+from scipy.spatial.transform import Rotation
 
 from epitransfer.pipeline.core.files.output_folder import OutputFolder
 from tests.support.flights import change_manifest, copied, epitransfer, tree
@@ -85,6 +88,59 @@ def test_flights_get_one_crs_and_a_valid_catalogue(runs, tmp_path):
 
 
 @pytest.mark.costly
+@pytest.mark.parametrize("crs", ["EPSG:32617", "EPSG:2284+6360"])
+def test_one_join_leads_from_a_point_to_its_file_and_pixel(runs, small_flight, tmp_path, crs):
+    collect(tmp_path, *runs, "--crs", crs)
+    photos, points = (geopandas.read_parquet(tmp_path / name) for name in ("photos.parquet", "points"))
+    assert photos.crs == points.crs
+    assert np.array_equal(photos.geometry.z, photos.z)
+    joined = points.sample(100, random_state=0).merge(photos, on=["flight_id", "frame_id"], suffixes=("", "_photo"))
+    assert (len(joined), joined.flight_id.nunique()) == (100, 3)
+    (lens,) = pd.read_parquet(runs[0] / "refined_cameras.parquet").itertuples()
+    matrix = np.array([[lens.fx, 0.0, lens.cx], [0.0, lens.fy, lens.cy], [0.0, 0.0, 1.0]])
+    for row in joined.itertuples():
+        assert hashlib.sha256((small_flight / "photos" / row.image).read_bytes()).hexdigest() == row.sha256
+        offset = np.array([row.x - row.x_photo, row.y - row.y_photo, row.z - row.z_photo])
+        seen = row.camera_from_crs.reshape(3, 3) @ offset
+        pixel = cv2.projectPoints(seen, np.zeros(3), np.zeros(3), matrix, lens.distortion)[0].ravel()
+        assert np.hypot(*(pixel - [row.u, row.v])) < max(3.0 * lens.fx * row.sigma_local_m / row.depth_m, 1.0)
+        turned = Rotation.from_quat([row.qx, row.qy, row.qz, row.qw]).inv().apply(offset)
+        assert turned / np.linalg.norm(turned) == pytest.approx(seen / np.linalg.norm(seen), abs=1e-3)
+
+
+@pytest.mark.costly
+def test_a_flight_without_its_photos_gets_them_when_it_is_collected_again(runs, tmp_path):
+    collect(tmp_path, *runs[:2])
+    whole = pd.read_parquet(tmp_path / "photos.parquet")
+    (tmp_path / "photos.parquet").unlink()
+    collect(tmp_path, runs[1])
+    assert set(pd.read_parquet(tmp_path / "photos.parquet").flight_id) == {"007"}
+    assert "007: up to date" in collect(tmp_path, *runs[:2]).stdout
+    pd.testing.assert_frame_equal(pd.read_parquet(tmp_path / "photos.parquet"), whole)
+
+
+@pytest.mark.costly
+@pytest.mark.parametrize("writes", range(1, 6))
+def test_a_stop_at_any_write_loses_no_flight(runs, tmp_path, monkeypatch, writes):
+    collect(tmp_path, runs[0])
+    put, done = OutputFolder.put, count(1)
+
+    def put_until_stopped(*arguments):
+        if next(done) == writes:
+            raise KeyboardInterrupt
+        put(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(OutputFolder, "put", put_until_stopped)
+        assert epitransfer("collect", runs[1], "--to", tmp_path).returncode == 130
+    tables = "points", "flights.parquet", "photos.parquet"
+    (first,) = set(pd.read_parquet(runs[0] / "points").flight_id)
+    assert all(first in set(pd.read_parquet(tmp_path / name).flight_id) for name in tables)
+    collect(tmp_path, runs[1])
+    assert all(set(pd.read_parquet(tmp_path / name).flight_id) == {first, "007"} for name in tables)
+
+
+@pytest.mark.costly
 @pytest.mark.parametrize("number", [0, 1])
 def test_an_id_stays_text(runs, tmp_path, number):
     collect(tmp_path, runs[number])
@@ -104,15 +160,16 @@ def test_adding_replacing_and_removing_leave_the_others_alone(runs, tmp_path):
     assert len(pd.read_parquet(dataset / "points")) == sum(
         len(pd.read_parquet(one / "points")) for one in (runs[0], thinner)
     )
-    shutil.rmtree(dataset / "points/flight_id=007")
+    shutil.rmtree(dataset / "points/007")
     collect(dataset, runs[0])
     assert len(pd.read_parquet(dataset / "flights.parquet")) == 1
+    assert "007" not in set(pd.read_parquet(dataset / "photos.parquet").flight_id)
     assert first.stat().st_mtime_ns == written_ns
     assert "E-COLLECT-02" in epitransfer("collect", runs[0], "--to", dataset, "--crs", "EPSG:32618").stderr
     assert "E-COLLECT-03" in epitransfer("collect", runs[1], thinner, "--to", dataset).stderr
 
 
-@pytest.mark.parametrize("name", ["flights.parquet", "collection.json", "points/flight_id=007/points.parquet"])
+@pytest.mark.parametrize("name", ["flights.parquet", "collection.json", "photos.parquet", "points/007/points.parquet"])
 def test_a_file_of_the_user_stays(runs, tmp_path, name):
     (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
     pd.DataFrame({"mine": [1]}).to_parquet(tmp_path / name)

@@ -16,6 +16,7 @@ import pytest
 import shapely
 from pyproj import Transformer
 
+from epitransfer import open_run
 from tests.support.flights import copied, epitransfer
 from tests.support.renamed_runs import copy_as_flight
 from tests.support.season_cards import write_flight
@@ -60,6 +61,42 @@ def test_a_plain_dataset_opens_as_gdal_and_dask_open_it(datasets, points):
     for item in (datasets / "plain/items").iterdir():
         (asset,) = json.loads(item.read_text())["assets"].values()
         assert (item.parent / unquote(asset["href"])).is_file()
+
+
+def test_the_usual_dataset_opens_with_partitions_switched_on(datasets, points):
+    table = ds.dataset(datasets / "usual/points", partitioning="hive").to_table().to_pandas()
+    assert table.flight_id.value_counts().to_dict() == dict.fromkeys(IDS, len(points))
+
+
+@pytest.mark.parametrize("name", ["a.las", "a.laz", "a.copc.laz"])
+def test_the_point_source_id_is_the_number_of_a_listed_flight(datasets, points, tmp_path, name):
+    cut = laspy.read(export(datasets / "usual", tmp_path / name))
+    records = [one for one in [*cut.vlrs, *(cut.evlrs or ())] if one.user_id == "EpiTransferCut"]
+    assert {one.record_id: json.loads(one.record_data)["flight_id"] for one in records} == dict(enumerate(IDS, 1))
+    assert np.bincount(cut.point_source_id).tolist() == [0, len(points), len(points)]
+    assert set(laspy.read(export(datasets / "0", tmp_path / f"own-{name}", "--jobs", 1)).point_source_id) == {1}
+
+
+@pytest.mark.parametrize(("source", "copies"), [("0", 1), ("usual", 2)])
+def test_each_filter_says_how_many_points_it_kept(datasets, points, tmp_path, source, copies):
+    limit = round(float(points.sigma_z_m.median()), 4)
+    good = points[points.quality <= 2]
+    sure = good[good.sigma_z_m <= limit]
+    assert 0 < len(sure) < len(good) < len(points)
+    words = "export", datasets / source, "--to", tmp_path / "a.parquet", "--jobs", 1, "--overwrite"
+    said = epitransfer(*words, "--max-quality", 2, "--max-sigma", limit).stderr
+    assert f"--max-quality kept {copies * len(good)} of {copies * len(points)} points" in said
+    assert f"--max-sigma kept {copies * len(sure)} of {copies * len(good)} points" in said
+    assert len(pd.read_parquet(tmp_path / "a.parquet")) == copies * len(sure)
+    hint = re.search(r"hint +(--max-sigma \S+)", epitransfer(*words, "--max-sigma", 1e-6).stderr)[1]
+    assert epitransfer(*words, *hint.split()).returncode == 0
+
+
+def test_the_points_of_a_run_are_a_geodataframe(datasets, points):
+    limit = float(points.sigma_z_m.median())
+    found = geopandas.GeoDataFrame.from_arrow(open_run(datasets / "0").points(max_sigma=limit))
+    assert found.crs == geopandas.read_parquet(datasets / "0/points").crs
+    assert found.geometry.z.tolist() == points[points.sigma_z_m <= limit].z.tolist()
 
 
 def test_a_footprint_holds_the_points_and_little_else(datasets, points):

@@ -38,9 +38,10 @@ def test_an_error_is_an_answer_too(words, code, tmp_path):
     assert (answer["error"]["code"], answer["exit_code"]) == (code, done.returncode)
 
 
-def test_a_bad_file_gets_no_answer_that_a_program_could_take_for_its_result(tmp_path):
-    done = epitransfer("ingest", "run", "--photos", "nowhere", "--json", cwd=tmp_path)
-    assert (done.returncode, done.stdout) == (3, "")
+@pytest.mark.parametrize("words", ["ingest run --photos nowhere", "inspect nowhere"])
+def test_a_bad_file_gives_only_its_error(tmp_path, words):
+    done = epitransfer(*words.split(), "--json", cwd=tmp_path)
+    assert (done.returncode, json.loads(done.stdout).keys()) == (3, {"error", "exit_code"})
 
 
 def test_inspect_leaves_out_what_a_log_does_not_know(small_flight):

@@ -200,7 +200,7 @@ def test_fetch(server: Served, tmp_path: Path, cache: Path, capsys: pytest.Captu
     code, out, err = spoken(capsys, "models", "fetch", "--all", "--to", tmp_path / "there")
     assert code == 0
     assert len(out.splitlines()) == 3
-    assert err.endswith(f"use it with: --set match.weights={tmp_path}/there\n")
+    assert err.endswith(f"epitransfer run --set match.weights={tmp_path}/there\n")
     code, out, err = spoken(capsys, "models", "fetch", "xfeat")
     assert (code, out, err) == (0, f"{cache}/xfeat.pt: already there, sha256 verified\n", "")
     server.files["/net.pt"] = b"another"

@@ -187,7 +187,7 @@ def test_flights_share_a_dask_cluster(small_flight, tmp_path):
         ("# [accept]", {}, "is empty"),
         (WORKFLOW.replace(".laz", ".lazy"), {}, ".lazy"),
         (WORKFLOW.replace("[match]", ""), {}, "[match]"),
-        (WORKFLOW, {"dataset": "ftp://a/b"}, "cannot write to this URL"),
+        (WORKFLOW, {"dataset": "ftp://a/b"}, "cannot use this URL"),
         (WORKFLOW, {"has_sites": True}, "SITES=no"),
     ],
 )

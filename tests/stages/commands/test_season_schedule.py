@@ -46,6 +46,9 @@ class FakeCall:
     def offer_job(self):
         self.jobs += 1
 
+    def stop(self):
+        pass
+
     def measure_memory_bytes(self):
         return self.machine.flight_bytes
 

@@ -1,11 +1,13 @@
 """Exports and datasets in a real S3 server."""
 
 import io
+import json
 import multiprocessing
 import os
 import signal
 from itertools import count
 
+import botocore.session
 import laspy
 import pandas as pd
 import pytest
@@ -43,6 +45,28 @@ def test_an_export_replaces_only_what_it_may(storage, small_run, tmp_path):
     storage.pipe("maps/b.prj", b"mine")
     assert export("maps/b.csv", "--overwrite") == 2
     assert (storage.cat("maps/b.prj"), storage.exists("maps/b.csv")) == (b"mine", False)
+
+
+def test_keys_for_one_folder_collect_and_export_a_dataset(storage, small_run, tmp_path, monkeypatch):
+    only_there = {"StringLike": {"s3:prefix": "team/dataset/*"}}
+    rights = [
+        {"Effect": "Allow", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::maps", "Condition": only_there},
+        {"Effect": "Allow", "Action": "s3:*Object", "Resource": "arn:aws:s3:::maps/team/dataset/*"},
+    ]
+    policy = json.dumps({"Version": "2012-10-17", "Statement": rights})
+    service = botocore.session.get_session().create_client("sts", endpoint_url=os.environ["AWS_ENDPOINT_URL"])
+    keys = service.assume_role(RoleArn="arn:minio:iam:::role/team", RoleSessionName="team", Policy=policy)[
+        "Credentials"
+    ]
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", keys["AccessKeyId"])
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", keys["SecretAccessKey"])
+    monkeypatch.setenv("AWS_SESSION_TOKEN", keys["SessionToken"])
+
+    assert epitransfer("collect", small_run, "--to", "s3://maps/team/dataset").returncode == 0
+    assert epitransfer("export", "s3://maps/team/dataset", "--to", tmp_path / "cut/a.laz").returncode == 0
+    assert len(laspy.read(tmp_path / "cut/a.laz")) == len(pd.read_parquet(small_run / "points"))
+    assert [file.name for file in (tmp_path / "cut").iterdir()] == ["a.laz"]
+    assert "refuses access" in epitransfer("collect", small_run, "--to", "s3://maps/others").stderr
 
 
 def test_a_workflow_renews_its_own_uploads(storage, small_run, tmp_path):

@@ -30,11 +30,9 @@ def test_other_processes_compile_what_the_stages_need_once(tmp_path):
         )
         assert done.stdout.split() == ["1", "0"] * 2
         assert done.stderr.count("compiling") == notes
-    later = [
-        path.name for path in tmp_path.glob("*.bin") if path.name.split(".")[1] in ("matching", "fusion", "stereo")
-    ]
+    later = [path.name for path in tmp_path.glob("*.bin") if path.name.split(".")[2] in ("match", "fuse", "products")]
     # The orientation matches descriptors.
-    assert [name.split(".")[2] for name in later] == ["_two_nearest"]
+    assert [name.split(".")[3] for name in later] == ["two_nearest"]
 
 
 def test_the_loops_of_dense_are_ready_before_its_workers_start():

@@ -43,7 +43,7 @@ def test_nothing_uses_old_results_with_new_frames(run: Path, small_run: Path, sm
         *(("export", run, "--to", tmp_path / f"a.{kind}") for kind in ("laz", "tif", "colmap", "yaml")),
         ("volume", run, "--area", area),
         ("compare", small_run, run, "--out", tmp_path / "changes"),
-        *((stage, run) for stage in ("match", "refine", "depth", "dense", "score", "sensitivity", "report", "fuse")),
+        *((stage, run) for stage in ("match", "refine", "depth", "dense", "score", "sensitivity", "fuse")),
     ):
         done = epitransfer(*words)
         assert (done.returncode, "E-RUN-18" in done.stderr) == (
@@ -58,6 +58,10 @@ def test_nothing_uses_old_results_with_new_frames(run: Path, small_run: Path, sm
     assert package.open_run(run).points() == points
     assert (package.open_run(run).verdict, package.open_run(run).accuracy) == (None, "")
     assert outputs(run) == before
+    assert epitransfer("report", run).returncode == 0
+    page = (run / "report/index.html").read_text("utf-8")
+    assert 'id="verdict"' not in page
+    assert f"{len(points):,}" not in page
     follow_hint(done.stderr)
     assert epitransfer("volume", run, "--area", area).returncode == 0
 

@@ -50,8 +50,10 @@ def test_a_run_holds_what_the_contract_says(small_run: Path) -> None:
 
 def test_every_table_of_a_run_is_of_its_schema(small_run: Path) -> None:
     for name, schema in TABLES.items():
-        folder = {"pixels": small_run / "scores"}.get(name, small_run / name)
-        files = sorted(folder.glob("*.parquet")) if folder.is_dir() else [small_run / f"{name}.parquet"]
+        if name in {"pixels", "scores"}:
+            files = [small_run / "scores" / f"{name}.parquet"]
+        else:
+            files = sorted((small_run / name).glob("*.parquet")) or [small_run / f"{name}.parquet"]
         assert files
         for file in files:
             with pq.ParquetFile(file, arrow_extensions_enabled=False) as stored:
@@ -252,7 +254,7 @@ def test_from_and_to_choose_stages(
     assert outputs(run) == outputs(small_run)
     assert again(capsys, small_flight, tmp_path / "new", "--to", "pair") == {"ingest": True, "pair": True}
     assert not (tmp_path / "new" / "matches").exists()
-    assert again(capsys, small_flight, tmp_path / "other", "--from", "depth", expected=3) == {}
+    assert again(capsys, small_flight, tmp_path / "other", "--from", "depth", expected=3) == {"report": True}
 
 
 @pytest.mark.slow

@@ -12,9 +12,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from epitransfer.stages.engine.advice.wrong_results import RELEASES, WRONG_RESULTS, find_release
 from epitransfer.stages.engine.registry import STAGES
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.wrong_results import RELEASES, WRONG_RESULTS, find_release
 from tests.support.flights import change_manifest, copied, epitransfer
 
 PROJECT = Path(__file__).parents[3]
@@ -30,6 +30,7 @@ def archives(tmp_path):
 
 
 SCORED_BY_SURVEY = {
+    "scores against coarse rasters, flat sites and woods",
     "scores against a terrain model",
     "scores against tiles or rasters",
     "reports with score.control_points",
@@ -56,16 +57,17 @@ def as_release(run, release, settings=()):
     change_manifest(run, change)
 
 
-def test_the_changelog_has_the_rows_of_the_code():
-    rows = "".join(f"| {row.maps} | {row.wrong} | {row.fixed_in} |\n" for row in WRONG_RESULTS)
+def test_the_manual_has_the_rows_of_the_code():
+    recent = (row for row in WRONG_RESULTS if row.release in list(RELEASES)[-2:])
+    rows = "".join(f"| {row.maps} | {row.wrong} | {row.fixed_in} |\n" for row in recent)
     table = f"| maps | what was wrong | fixed in |\n|---|---|---|\n{rows}"
-    path = PROJECT / "CHANGELOG.md"
+    path = PROJECT / "docs" / "wrong_results.md"
     text = path.read_text("utf-8")
     expected, count = re.subn(r"\| maps \| what was wrong .*\n(\|.*\n)+", lambda _: table, text)
     assert count == 1
     if os.environ.get("UPDATE_GOLDEN"):
         path.write_text(text := expected, "utf-8")
-    assert text == expected, "write it again: UPDATE_GOLDEN=1 pytest -k changelog"
+    assert text == expected, "write it again: UPDATE_GOLDEN=1 pytest -k wrong_results"
 
 
 def test_the_stages_tell_all_releases_apart():
@@ -137,12 +139,14 @@ def test_the_tables_rule_out_cameras_and_headings_unless_they_are_lost(archives)
         table = table.set_column(table.schema.get_field_index(column), field, pa.array(values, field.type))
         pq.write_table(table, run / f"{name}.parquet")
 
+    # No table tells these.
+    always = {"of sites with water or traffic", "of a nadir grid, with a rolling shutter and no logged velocities"}
     as_release(run, "e237652")
-    assert list_maps(run) == {heading}
+    assert list_maps(run) == {heading, *always}
     replace_column("frames", "yaw_deg", [30.0, 31.0, -150.0, -149.0])
-    assert advise(run)["answer"] == "no"
+    assert list_maps(run) == always
     replace_column("cameras", "camera_id", ["FC220-800x600-0f5e69"])
-    assert list_maps(run) == {camera}
+    assert list_maps(run) == {camera, *always}
     for name in ("frames", "cameras"):
         (run / f"{name}.parquet").unlink()
     assert (advise(run)["answer"], list_maps(run) > {camera, heading}) == ("maybe", True)

@@ -26,7 +26,7 @@ LOW, HIGH = np.array([704_200.0, 4_152_000.0]), np.array([704_500.0, 4_152_250.0
 
 def export_points(points: PointDataset, target: Path, *, overwrite: bool = False) -> int:
     """Writes points in the format of a suffix, as `export` does for a run; returns their number."""
-    chosen = find_format(target, among=DATASET_FORMATS)
+    chosen = find_format(target)
     with new_file(target, points.crs, overwrite=overwrite, export_format=chosen) as path:
         chosen.write(points, path)
         if STYLE_FILE in chosen.companions:

@@ -45,8 +45,8 @@ _FIELDS = (
 _CLASSES = 256
 # LAS counts GPS time less this adjustment. Some writers claim so, but give the seconds of the week.
 _ADJUSTMENT_S = 1e9
-# The extent in a header is tested on the returns of one such chunk, taken from so many all over the tile.
-_USUAL_CHUNK, _TESTED_CHUNKS = 50_000, 5
+# The extent in a header is tested on the first returns of some chunks all over the tile.
+_USUAL_CHUNK, _TESTED_CHUNKS, _TESTED_RETURNS = 50_000, 5, 1_000
 # Writers round the extent, by a step of the coordinates and up to this share of it.
 _EXTENT_SLACK = 0.01
 
@@ -150,7 +150,7 @@ def find_true_extent(tile: LidarTile) -> LidarTile:
     """The tile as it is, if some of its returns lie within its extent; otherwise with the extent of all of them."""
     chunks, last = read_chunk_table(tile.path), (tile.point_count - 1) // _USUAL_CHUNK
     firsts = _USUAL_CHUNK * np.unique(np.linspace(0, last, _TESTED_CHUNKS).astype(np.int64))
-    each = _USUAL_CHUNK // len(firsts)
+    each = _TESTED_RETURNS // len(firsts)
     some = [_make_piece(tile, chunks, first, min(each, tile.point_count - first)) for first in firsts.tolist()]
     lower, upper = _measure_extent(some)
     slack = _EXTENT_SLACK * (upper - lower) + read_header(tile.path).scales

@@ -11,7 +11,7 @@ import struct
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -188,6 +188,7 @@ def _stated_crs(header: laspy.LasHeader, path: Path) -> pyproj.CRS | None:
     return None
 
 
+@lru_cache(maxsize=16)
 def _crs_from_wkt(text: str) -> pyproj.CRS | None:
     return pyproj.CRS.from_user_input(text) if (text := text.strip("\0 \n")) else None
 

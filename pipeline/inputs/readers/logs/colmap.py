@@ -16,7 +16,7 @@ from typing import Any, BinaryIO
 import numpy as np
 
 from epitransfer.pipeline.core.errors import InputError
-from epitransfer.pipeline.core.files.text_encodings import decode_text, wide_encoding
+from epitransfer.pipeline.core.files.text_encodings import decode_text, find_encoding, is_wide
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.rotations import rotation_from_quaternion
@@ -238,10 +238,11 @@ def _is_points_line(line: str) -> bool:
 
 def _lines(stream: BinaryIO) -> Iterator[tuple[int, str]]:
     """Line numbers and lines without comments. Long lines (2D points) are cut."""
-    wide = wide_encoding(stream.read(256))
+    encoding = find_encoding(stream.read(256))
+    wide = is_wide(encoding)
     stream.seek(0)
     # The file may have gigabytes of 2D points, so each line is decoded alone. Latin-1 keeps its bytes until then.
-    with io.TextIOWrapper(stream, wide or "latin-1", errors="replace") as text:
+    with io.TextIOWrapper(stream, encoding if wide else "latin-1", errors="replace") as text:
         number, within = 0, False
         while line := text.readline(LONGEST_LINE):
             begins, within = not within, not line.endswith("\n")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC
@@ -13,7 +13,7 @@ import numpy as np
 
 from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.core.files.text_encodings import decode_text
-from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats, Ints
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats, Ints
 from epitransfer.pipeline.inputs.readers.flight_log import (
     MAX_ANGLE_DEG,
     NS_PER_S,
@@ -278,13 +278,8 @@ def read_positions(table: MessageTable, losses: list[str]) -> tuple[PositionStre
     )  # fmt: skip
 
 
-def read_attitudes(
-    table: MessageTable, streams: Sequence[str], segment: Ints, select: Callable[[Floats, Ints], Bools] | None = None
-) -> Iterator[AttitudeStream]:
-    """Attitudes of vehicle and gimbal, whose streams are named; an unknown roll of the gimbal becomes 0.
-
-    `select` chooses samples by their angles and segments.
-    """
+def read_attitudes(table: MessageTable, streams: Sequence[str], segment: Ints) -> Iterator[AttitudeStream]:
+    """Attitudes of vehicle and gimbal, whose streams are named; an unknown roll of the gimbal becomes 0."""
     subjects: tuple[Literal["vehicle", "gimbal"], ...] = ("vehicle", "gimbal")
     for subject, stream in zip(subjects, streams, strict=True):
         angles = np.stack([table.column(f"{subject}_{axis}") for axis in ("yaw", "pitch", "roll")], axis=1)
@@ -293,9 +288,8 @@ def read_attitudes(
         good = np.all(np.abs(angles) <= MAX_ANGLE_DEG, axis=1)
         if good.any():
             part = segment[good] + segment_numbers(np.cumsum(~good)[good])
-            chosen = slice(None) if select is None else select(angles[good], part)
-            q_wxyz = quaternions_from_euler(*np.radians(angles[good][chosen]).T)
-            yield AttitudeStream(stream, table.time_ns[good][chosen], q_wxyz, subject, "ned", part[chosen])
+            q_wxyz = quaternions_from_euler(*np.radians(angles[good]).T)
+            yield AttitudeStream(stream, table.time_ns[good], q_wxyz, subject, "ned", part)
 
 
 def read_photos(table: MessageTable) -> tuple[ExposureStream, ...]:

@@ -20,7 +20,7 @@ import numpy as np
 from scipy.ndimage import median_filter
 
 from epitransfer.pipeline.core.errors import InputError
-from epitransfer.pipeline.core.files.text_encodings import wide_encoding
+from epitransfer.pipeline.core.files.text_encodings import find_encoding, is_wide
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats, Ints
 from epitransfer.pipeline.core.limits import DJI_BYTES, DJI_MESSAGES, check_limit
 from epitransfer.pipeline.inputs.readers.files import read_source
@@ -69,7 +69,7 @@ _CONVERT_HINT = "copy it again from the phone or controller, or convert it to CS
 
 def is_format(head: bytes, name: str) -> bool:
     """Whether this is a flight record: of the app (.txt with a binary header), or of the aircraft (.DAT)."""
-    is_binary = b"\0" in head[:100] and not wide_encoding(head) and not re.match(rb"[^\0]{12}", head)
+    is_binary = b"\0" in head[:100] and not is_wide(find_encoding(head)) and not re.match(rb"[^\0]{12}", head)
     return _is_aircraft_record(head, name) or (name.lower().endswith(".txt") and is_binary)
 
 

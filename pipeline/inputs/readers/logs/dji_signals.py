@@ -1,6 +1,6 @@
 """What the flags and the gimbal's heading of DJI's flight logs are worth.
 
-The figures are those of five flown logs; see docs/inputs/photos_and_log.md.
+The figures are those of five flown logs; see docs/details/logs.md.
 """
 
 from __future__ import annotations

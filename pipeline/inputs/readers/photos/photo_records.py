@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -11,10 +12,12 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from epitransfer.pipeline.core.files.digests import FileVersion
+from epitransfer.pipeline.core.files.digests import FileVersion, digest_bytes
 from epitransfer.pipeline.inputs.readers.files import (
     CONVERT_PHOTOS,
     RAW_SUFFIXES,
+    is_url,
+    open_source,
     printable_location,
     read_source,
     stem,
@@ -40,6 +43,10 @@ from epitransfer.pipeline.inputs.readers.photos.tag_sources import collect_tags
 
 # Larger files are not photos.
 _MAX_BYTES = 512 << 20
+_JPEG_END = b"\xff\xd9"
+# The tags of most photos end within the head. With the tail, it tells a photo from all others.
+_HEAD_BYTES = 1 << 18
+_TAIL_BYTES = 1 << 12
 # Largest differences between the tags of one camera: share of the focal length, px, distortion coefficients.
 _SAME_FOCAL, _SAME_CENTRE_PX, _SAME_COEFFICIENT = 0.01, 0.5, 1e-4
 # Seconds since 1970 with decimals, or in ms, us or ns. Smaller numbers, before 2008, are running numbers.
@@ -47,6 +54,7 @@ _UNIX_TIME = re.compile(r"(?<![0-9])(1[2-9][0-9]{8})(?:\.([0-9]{1,9})|((?:[0-9]{
 _TRANSPARENT = "transparent pixels are used like others; to leave them out, put a copy beside it as NAME_mask.png"
 UNIX_NAME = "file name (Unix time)"
 Found = TypeVar("Found")
+_Decoder = Callable[[str, bytes], object]
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +148,7 @@ class PhotoRecord:
 
 
 def read_photo(
-    location: str, calibration: CameraCalibration | None = None, decode: Callable[[str, bytes], object] | None = None
+    location: str, calibration: CameraCalibration | None = None, decode: _Decoder | None = None
 ) -> PhotoRecord:
     """Reads the tags of a photo and checks that its pixels can be decoded. Problems are reported in the record.
 
@@ -160,7 +168,13 @@ def read_photo(
         return PhotoRecord(location, name, image_problem="the file is empty (0 bytes): copy it again from the card")
     if len(data) > _MAX_BYTES:
         return PhotoRecord(location, name, image_problem=f"the file has more than {_MAX_BYTES >> 20} MiB: not a photo")
-    digest = version.digest(data)
+    return _read_bytes(location, data, version.digest(data), calibration, decode)
+
+
+def _read_bytes(
+    location: str, data: bytes, digest: str, calibration: CameraCalibration | None, decode: _Decoder | None
+) -> PhotoRecord:
+    name = stem(location)
     try:
         width, height, packet = _read_header(data)
         if decode:
@@ -174,6 +188,28 @@ def read_photo(
     orientation = _remaining_orientation(data, exif)
     base = PhotoRecord(location, name, digest, width, height, exif.make, exif.model, orientation=orientation)
     return _interpret_tags(base, exif, xmp, calibration, notes)
+
+
+def glance_at_photo(location: str) -> PhotoRecord:
+    """As `read_photo`, but trusts the pixels of a JPEG that has its end. Ingest decodes them.
+
+    Cards are slow, so it reads only both ends of such a file. `sha256` is then that of these.
+    """
+    if not is_url(location) and printable_location(location) == location:
+        head, tail = _read_ends(location)
+        if image_format(head) == "JPEG" and tail.endswith(_JPEG_END):
+            record = _read_bytes(location, head, digest_bytes(head + tail), None, lambda *_: None)
+            if record.width:
+                return record
+    return read_photo(location, decode=lambda _, data: data.endswith(_JPEG_END) or decode_reduced(data, 1))
+
+
+def _read_ends(path: str) -> tuple[bytes, bytes]:
+    with open_source(path) as file:
+        head = file.read(_HEAD_BYTES)
+        size = file.seek(0, os.SEEK_END)
+        file.seek(max(size - _TAIL_BYTES, 0))
+        return head, file.read()
 
 
 def read_orientation(data: bytes) -> int:

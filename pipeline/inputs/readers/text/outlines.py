@@ -79,6 +79,7 @@ class DrawnShape:
     geometry: shapely.Geometry
     crs: CRS | None
     unit_m: float | None = None
+    properties: Mapping[str, Any] = field(default_factory=dict, compare=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)

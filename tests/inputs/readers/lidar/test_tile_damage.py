@@ -135,3 +135,12 @@ def test_a_decoder_that_crashes_is_told_and_started_again(tmp_path: Path) -> Non
     with pytest.raises(InputError, match=r"E-LIDAR-13(.|\n)*a\.laz"):
         run_decoder_in_subprocess(_abort, 1, tmp_path / "a.laz")
     assert run_decoder_in_subprocess(_abort, 0, tmp_path) != first
+
+
+@pytest.mark.real
+def test_a_copc_file_of_lastools_may_state_a_chunk_size_of_zero(shared, tmp_path):
+    sound = shared / "data/lidar/pdal/1.2-with-color.copc.laz"
+    path = tmp_path / "a.copc.laz"
+    path.write_bytes(sound.read_bytes())
+    changed(path, "<I", places(path)["chunk size"], 0)
+    assert np.array_equal(all_returns(read_tile(path)), all_returns(read_tile(sound)))

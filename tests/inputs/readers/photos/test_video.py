@@ -198,3 +198,10 @@ def test_a_tag_that_is_no_utf_8_does_not_stop_a_video(tmp_path: Path) -> None:
     assert b"VideoHandler" in whole
     video.write_bytes(whole.replace(b"VideoHandler", b"Vid\xe9oHandler"))
     assert describe_video(str(video))[1]["frames"] == len(TICKS)
+
+
+def test_a_video_opens_with_pyav_19_which_lacks_the_argument_for_tags(video, monkeypatch):
+    opens = av.open
+    monkeypatch.setattr(av, "__version__", "19.2.0")
+    monkeypatch.setattr(av, "open", lambda file: opens(file))  # noqa: PLW0108 - it takes nothing else
+    assert describe_video(str(video))[1]["frames"] == len(TICKS)

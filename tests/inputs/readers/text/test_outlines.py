@@ -173,7 +173,7 @@ def test_holes_in_one_boundary_of_kml(tmp_path: Path) -> None:
     [
         ("Куча", "windows-1251", "cp1251"),
         ("Żwir", "ISO-8859-2", "iso8859-2"),
-        ("砂石", "GB2312", "gbk"),
+        ("碎石堆", "GB2312", "gbk"),
         ("砂山①", "Shift_JIS", "cp932"),
         ("Süd", "ISO-8859-1", "utf-8"),
         ("Süd", "UTF-8", "cp1252"),

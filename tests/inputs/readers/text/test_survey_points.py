@@ -158,3 +158,13 @@ def test_what_is_not_used_is_reported(tmp_path, text, said):
 def test_joined_tables_with_other_columns_are_refused(tmp_path):
     with pytest.raises(InputError, match="second header"):
         load(tmp_path, "name,x,y,z\na,1,2,3\nb,2,2,3\nname,y,x,z\nc,4,5,6\n")
+
+
+def test_empty_grid_columns_give_way_to_degrees_and_the_ellipsoidal_height(tmp_path):
+    (tmp_path / "survey.csv").write_text(
+        "Name,Code,Easting,Northing,Elevation,Description,Longitude,Latitude,Ellipsoidal height,Antenna height\n"
+        "gcp01,,,,,,-78.300067581,37.500582483,121.9032,2.134\n"
+        "gcp02,,,,,,-78.299680700,37.500404500,120.7537,2.134\n"
+    )
+    survey = load_survey(str(tmp_path / "survey.csv"))
+    assert [point.xyz[2] for point in survey.points] == [121.9032, 120.7537]

@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from io import StringIO
 from itertools import chain, pairwise
 
@@ -48,7 +47,6 @@ _STRUCTURE = frozenset({"SECTION", "ENDSEC", "TABLE", "ENDTAB", "EOF"})
 _UNUSED = frozenset({"APPID", "ATTRIB", "DIMSTYLE", "LTYPE", "STYLE", "UCS", "VIEW", "VPORT"})
 # Without one of these, other objects would be misread.
 _ESSENTIAL = frozenset({"LAYER", "BLOCK", "ENDBLK", "VERTEX", "SEQEND", "DICTIONARY"})
-_AUTOCAD_2007 = 1021
 # Above the handles of any file, so that those of new objects repeat none.
 _FIRST_NEW_HANDLE = "7000000000000000"
 _END_OF_SECTION, _END = DXFTag(_TYPE, "ENDSEC"), DXFTag(_TYPE, "EOF")
@@ -97,12 +95,6 @@ def _read_tags(data: bytes) -> Iterator[DXFTag]:
 def _decode(data: bytes) -> str:
     """Since AutoCAD 2007 a drawing is in UTF-8, and before in the code page that its header names."""
     page = re.search(rb"\$DWGCODEPAGE\s+3\s+(?:ANSI_|DOS)(\d{3,4})", data, re.IGNORECASE)
-    version = re.search(rb"\$ACADVER\s+1\s+AC(\d{4})", data)
-    if version and int(version[1]) >= _AUTOCAD_2007:
-        with suppress(UnicodeDecodeError):
-            # Some programs write the code page in any version.
-            data.decode()
-            return decode_text(data)
     return decode_text(data, f"cp{int(page[1])}" if page else "")
 
 

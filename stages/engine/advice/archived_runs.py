@@ -11,10 +11,10 @@ from epitransfer.pipeline.core.errors import InputError, UsageError, quote
 from epitransfer.pipeline.core.files.layout import PRODUCTS
 from epitransfer.pipeline.core.files.tables import read_table
 from epitransfer.pipeline.inputs.readers.files import is_url
+from epitransfer.stages.engine.advice.run_traits import RunTraits
+from epitransfer.stages.engine.advice.wrong_results import WRONG_HEIGHTS
 from epitransfer.stages.engine.config import Configuration
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.run_traits import RunTraits
-from epitransfer.stages.engine.wrong_results import WRONG_HEIGHTS
 
 
 def describe_earlier_points(records: Mapping[str, Mapping[str, Any]]) -> list[str]:

@@ -7,15 +7,15 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from epitransfer.pipeline.core.errors import quote
-from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.run_traits import RunTraits
-from epitransfer.stages.engine.wrong_results import (
+from epitransfer.stages.engine.advice.run_traits import RunTraits
+from epitransfer.stages.engine.advice.wrong_results import (
     EXPORT,
     RELEASES,
     WRONG_RESULTS,
     WrongResult,
     find_release,
 )
+from epitransfer.stages.engine.run_folder import RunFolder
 
 _ANSWERS = {
     "yes": "yes",

@@ -1,6 +1,6 @@
 """The wrong results of earlier versions, and which of them concern a run.
 
-The table "Run these maps again" of CHANGELOG.md is written from these rows: `UPDATE_GOLDEN=1 pytest -k changelog`.
+The table of docs/wrong_results.md has those of the last two releases: `UPDATE_GOLDEN=1 pytest -k wrong_results`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from epitransfer.pipeline.core.stage_records import Records
-from epitransfer.stages.engine.run_traits import RunTraits
+from epitransfer.stages.engine.advice.run_traits import RunTraits
 
 EXPORT = "export"
 """In place of a stage, for a file that an export or a command wrote from sound results."""
@@ -37,6 +37,7 @@ RELEASES = {
     "0.6.0": Release("0.6.0", {"ingest": 30, "refine": 34, "fuse": 29, "score": 23}),
     "0.7.0": Release("0.7.0", {"ingest": 31, "refine": 36, "fuse": 32, "score": 24}),
     "0.8.0": Release("0.8.0", {"ingest": 32, "refine": 38, "fuse": 33, "score": 25}),
+    "0.9.0": Release("0.9.0", {"ingest": 37, "refine": 41, "fuse": 36, "score": 27}),
 }
 
 
@@ -90,6 +91,41 @@ WRONG_HEIGHTS = WrongResult(
 """Every command warns of this one."""
 
 WRONG_RESULTS = (
+    WrongResult(
+        "of sites with water or traffic",
+        "**Mirror images, moving vehicles and drifting foam were points,** metres off with small sigmas",
+        "0.9.0", "fuse",
+    ),
+    WrongResult(
+        "of several take-offs",
+        "**The zeros of their heights could differ by metres,** and the positions were then called noisy",
+        "0.9.0", "ingest", RunTraits.has_several_takeoffs,
+    ),
+    WrongResult(
+        "placed by noisy positions",
+        "**The sigmas lacked the error of the heading.** Old fixes could place a map kilometres off",
+        "0.9.0", "ingest", RunTraits.is_free_network,
+    ),
+    WrongResult(
+        "of a nadir grid, with a rolling shutter and no logged velocities",
+        "The focal length was 0.5 % too long",
+        "0.9.0", "refine", RunTraits.has_positions,
+    ),
+    WrongResult(
+        "scores against coarse rasters, flat sites and woods",
+        "**The limits of the reference were charged to the map**",
+        "0.9.0", "score", RunTraits.is_scored_by_survey,
+    ),
+    WrongResult(
+        "in a CRS whose datum shift lacked its grid",
+        "**The sigmas lacked the error of that shift,** which may be 2 m",
+        "0.9.0", EXPORT,
+    ),
+    WrongResult(
+        "with volumes beside the map, and web maps",
+        "Far points gave such an outline a volume. The legend of the sigma read up to 20 times too high",
+        "0.9.0", EXPORT,
+    ),
     WrongResult(
         "of two equal drones or cameras that flew at the same time",
         "**They shared one zero of the heights.** A map could be `good` with six times its stated error",

@@ -1,0 +1,1 @@
+"""Tells what a stored run lacks or has wrong, by the version that made it."""

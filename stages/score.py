@@ -19,7 +19,7 @@ from epitransfer.pipeline.inputs.readers.flight_log import MM_PER_M
 from epitransfer.pipeline.match.networks.weights import find_matcher_weights
 from epitransfer.pipeline.quality.references import SWEEPS
 from epitransfer.pipeline.quality.registration_words import describe_open_ground
-from epitransfer.pipeline.quality.score_bases import METRICS_FILE, read_scores
+from epitransfer.pipeline.quality.score_bases import METRICS_FILE, Basis, read_scores, split_bases
 from epitransfer.pipeline.refine.control.checkpoints import ReferenceShift
 from epitransfer.pipeline.score.baseline_models import BaselineOptions
 from epitransfer.pipeline.score.class_scores import summarize_classes
@@ -229,7 +229,7 @@ def _describe_basis(metrics: Mapping[str, Any], facts: ScoreFacts) -> str:
     text = ", after the map's shift is removed"
     if facts.shared_depth_sigma:
         text += f", which also hides a common error of the depths (predicted: {facts.shared_depth_sigma:.4f})"
-    delivered = (metrics.get("without_control") or metrics)["methods"][metrics["calibration"]["method"]]["all"]
+    delivered = split_bases(metrics)[Basis.DELIVERED]["methods"][metrics["calibration"]["method"]]["all"]
     if delivered["n"] and not facts.height_removed_m:
         text += f"; the delivered map has {delivered['abs_rel']:.4f}"
     return text

@@ -20,6 +20,7 @@ from epitransfer.pipeline.core.points.reprojection import convert_points
 from epitransfer.pipeline.core.points.selection import empty_area_error, filter_points
 from epitransfer.pipeline.core.progress import list_first, pluralize, say
 from epitransfer.pipeline.products.exports.cut_verdicts import is_fit, judge_cut, name_flight
+from epitransfer.pipeline.products.exports.dataset_photos import PHOTOS_FILE
 from epitransfer.pipeline.products.exports.files import new_file, refuse_existing, temporary_folder_beside
 from epitransfer.pipeline.products.exports.flight_dataset import FlightDataset
 from epitransfer.pipeline.products.exports.formats import FormatKind
@@ -88,7 +89,7 @@ def _check_request(folder: Path, request: ExportRequest) -> None:
             expected="a format of points, such as .laz, .gpkg or .csv", hint="export other products from the run",
         )  # fmt: skip
     target, root = request.to.resolve(), folder.resolve()
-    if target.is_relative_to(root / "points") or target in (root / "flights.parquet", root / "photos.parquet"):
+    if target.is_relative_to(root / "points") or target in (root / "flights.parquet", root / PHOTOS_FILE):
         raise UsageError(
             "E-EXPORT-06", "cannot export into the files of the dataset", where=str(request.to),
             hint=f"--to {root.parent / target.name}",

@@ -169,7 +169,7 @@ def tidy_sections(run: RunData, sections: Sequence[Section]) -> list[Section]:
 def _accuracy_section(run: RunData) -> Section:
     metrics = run.metrics or {}
     untrained = untrained_methods(run)
-    delivered = metrics.get("without_control") or metrics
+    delivered = split_bases(metrics).get(Basis.DELIVERED, {})
     tables = (
         depth_table(metrics, untrained) if metrics else None,
         *list_checkpoint_tables(run, delivered_checkpoints(run)),

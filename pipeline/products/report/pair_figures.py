@@ -14,7 +14,7 @@ from epitransfer.pipeline.core.flight import numpy_column, numpy_columns
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose
-from epitransfer.pipeline.pair.pairing import PairRules, epipole_margins
+from epitransfer.pipeline.pair.pairing import INFINITE_PX, PairRules, epipole_margins
 from epitransfer.pipeline.products.report.figures import (
     BAD,
     LEGEND_BELOW,
@@ -41,7 +41,7 @@ _OUTCOMES = {
     "": ("selected", "#2f7fd1", "circle"),
 }
 # The axis of the margins is linear up to about this, and logarithmic beyond. It ends at infinity.
-_LINEAR_PX, _INFINITE_PX = 100.0, 1e6
+_LINEAR_PX = 100.0
 _MARGIN_TICKS_PX = (-10_000, -1_000, -100, 0, 100, 1_000, 10_000, 100_000)
 _SHORTEST_M = 1e-3
 # Of candidates in one such cell of the plot, one stands for all.
@@ -66,7 +66,7 @@ def pair_figures(run: RunData) -> list[Figure]:
 
 def _plot_candidates(run: RunData) -> Figure:
     baseline_m = np.maximum(numpy_column(run.pairs, "baseline_m"), _SHORTEST_M)
-    margin_px = np.minimum(numpy_columns(run.pairs, ("epipole_margin_px",))[:, 0], _INFINITE_PX)
+    margin_px = np.minimum(numpy_columns(run.pairs, ("epipole_margin_px",))[:, 0], INFINITE_PX)
     height = np.arcsinh(margin_px / _LINEAR_PX)
     least_height = float(np.arcsinh((run.setting("pair", "epipole_margin_px") or 0.0) / _LINEAR_PX))
     limits_m = run.recorded.pair.baseline_limits_m or ()
@@ -85,7 +85,7 @@ def _plot_candidates(run: RunData) -> Figure:
         y = plotly_float32(height[rows])
         traces.append(trace("scatter", f"{label} ({is_member.sum():,})", x, y, hover=hover, **look))
 
-    ticks_px = [*_MARGIN_TICKS_PX, _INFINITE_PX]
+    ticks_px = [*_MARGIN_TICKS_PX, INFINITE_PX]
     ticks = {
         "tickvals": np.arcsinh(np.array(ticks_px) / _LINEAR_PX).tolist(),
         "ticktext": [*(f"{tick:,}" for tick in _MARGIN_TICKS_PX), "∞"],

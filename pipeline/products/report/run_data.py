@@ -35,6 +35,7 @@ from epitransfer.pipeline.products.report.overlays import Overlay
 from epitransfer.pipeline.quality.accept_limits import AcceptConfig
 from epitransfer.pipeline.quality.acceptance import Acceptance
 from epitransfer.pipeline.quality.checkpoints import find_far_checkpoints, label_far_checkpoints
+from epitransfer.pipeline.quality.score_bases import Basis, split_bases
 from epitransfer.pipeline.quality.verdict import Judgement, judge_run
 from epitransfer.schemas import POINTS, TABLES
 
@@ -306,7 +307,7 @@ def point_quantiles(run: RunData) -> dict[str, dict[str, float | None]]:
 def delivered_checkpoints(run: RunData) -> Mapping[str, Any] | None:
     """The errors of the points as delivered: without the shift that control points give the reference."""
     metrics = run.metrics or {}
-    found: Mapping[str, Any] | None = (metrics.get("without_control") or metrics).get("checkpoints")
+    found: Mapping[str, Any] | None = split_bases(metrics).get(Basis.DELIVERED, {}).get("checkpoints")
     of_refine = run.recorded.refine.checkpoints
     return found or (of_refine.to_json() if of_refine else None)
 

@@ -21,7 +21,7 @@ from epitransfer.pipeline.core.geometry.poses import CameraPose, PoseCovariances
 from epitransfer.pipeline.core.geometry.rotations import skew
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.inputs.control_points import FARTHEST_POINT_M, GroundControlPoint
-from epitransfer.pipeline.refine.control.agreement import Comparison, Datums, find_contradictions
+from epitransfer.pipeline.refine.control.agreement import SAME_DATUMS, Comparison, find_contradictions
 from epitransfer.pipeline.refine.control.limits import MISTAKE_SIGMAS, OUTLIER_SIGMAS
 from epitransfer.pipeline.refine.sparse_cholesky import ReducedCameraSystem
 
@@ -445,7 +445,7 @@ def _find_usual_mistake(seen: MarkedFlight, allowed_px: float) -> str:
 
 def warn_of_shift(what: str, shift_m: Floats, sigma_m: Floats) -> list[str]:
     """A warning if the control points shift something by more than the sigmas (3,) allow."""
-    if not find_contradictions(Comparison.of_shift(shift_m, sigma_m), Datums(frozenset())):
+    if not find_contradictions(Comparison.of_shift(shift_m, sigma_m), SAME_DATUMS):
         return []
     moved = ", ".join(f"{m:+.2f} m {axis}" for m, axis in zip(shift_m, ("east", "north", "up"), strict=True))
     sigmas = ", ".join(f"{m:.2f}" for m in sigma_m)

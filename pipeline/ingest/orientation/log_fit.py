@@ -12,7 +12,7 @@ from epitransfer.pipeline.core.geometry.rotations import vector_from_rotation
 from epitransfer.pipeline.core.geometry.significance import BLUNDER_SIGMAS
 from epitransfer.pipeline.core.workers.work import Map
 from epitransfer.pipeline.ingest.orientation.links import Link, pixel_size, unit_vectors
-from epitransfer.pipeline.ingest.orientation.parts import has_pose, stack_poses
+from epitransfer.pipeline.ingest.orientation.parts import has_pose, list_sorties, stack_poses
 from epitransfer.pipeline.ingest.orientation.reconstruction import SIGMA_PX
 from epitransfer.pipeline.ingest.orientation.rotation_averaging import LINK_SIGMA_RAD
 from epitransfer.pipeline.ingest.orientation.scene_distance import LEVEL_WITHIN
@@ -42,7 +42,9 @@ def find_confirming_links(links: Sequence[Link], log: Flight, limit_rad: float, 
     below_m = np.array([points.distance.below_m if points.distance else np.nan for points in found])
     distance_m = np.array([points.distance.distance_m if points.distance else np.nan for points in found])
     # A late position or a compass error is the same along a strip, so links between strips are judged apart.
-    usual_rad = max(np.quantile(miss_rad[kind], _NEARLY_ALL) for kind in (across, ~across) if kind.any())
+    # So are those between sorties, however few they are.
+    between = np.ptp(list_sorties(log)[ends], axis=1) > 0
+    usual_rad = max(np.quantile(miss_rad[kind], _NEARLY_ALL) for kind in (across, ~across, between) if kind.any())
     if usual_rad >= limit_rad or np.isnan(below_m).all():
         return []
     ground_m = logged.centre[ends[:, 0], 2] - below_m

@@ -29,7 +29,7 @@ from epitransfer.pipeline.ingest.orientation.model_adjustment import adjust_mode
 from epitransfer.pipeline.ingest.orientation.model_checks import cut_hinges, fits_poses, measure_unfit_share
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
 from epitransfer.pipeline.ingest.orientation.pair_search import match_left_over, match_predicted
-from epitransfer.pipeline.ingest.orientation.parts import place_parts
+from epitransfer.pipeline.ingest.orientation.parts import list_sorties, place_parts
 from epitransfer.pipeline.ingest.orientation.placement import PlacementFit
 from epitransfer.pipeline.ingest.orientation.reconstruction import Reconstruction
 from epitransfer.pipeline.ingest.orientation.resection import resect_photos
@@ -94,6 +94,7 @@ def orient_photos(
         graph.update_photos(lenses, {})
     graph.link_in_sequence()
     graph.link_across_strips()
+    graph.link_across_sorties(list_sorties(log))
     if confirmed := _confirm_log(graph, log):
         return OrientedModel(confirmed, graph)
     # 3: the best of the initial models.

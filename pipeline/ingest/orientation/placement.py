@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
+from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.geometry.robust_fit import best_rotation
 from epitransfer.pipeline.core.geometry.rotations import rotation_from_vector
@@ -26,6 +26,8 @@ CARRIED_RAD = np.radians(35.0)
 _CARRIED_HEIGHT_M = 10.0
 # Such heights cannot hold a model if they leave its tilt open by more than this angle.
 _OPEN_TILT_RAD = np.radians(DEFAULT_OPTIONS.open_tilt_deg)
+# The share of a receiver's sigma that is new in each sortie: half the variance, as in the adjustment.
+_SORTIE_SHARE = 0.5**0.5
 _ROUNDS = 4
 _ROLLS_RAD = np.radians(np.arange(0.0, 360.0, 10.0))
 # Information that keeps the sigmas of what is open finite.
@@ -81,16 +83,23 @@ def place_poses(
     compass = logged.rotation @ poses.rotation.swapaxes(1, 2)
     clues = VerticalClues.of(poses, logged.rotation, links, priors)
     positions_m = logged.centre * (1.0 if least_m else np.nan)
-    return fit_placement(poses.centre, positions_m, least_m or 0.0, clues, compass[np.isfinite(compass[:, 0, 0])])
+    compass = compass[np.isfinite(compass[:, 0, 0])]
+    return fit_placement(poses.centre, positions_m, least_m or 0.0, clues, compass, priors.sorties)
 
 
 def fit_placement(
-    points: Floats, positions_m: Floats, least_m: float, clues: VerticalClues, compass: Floats | None = None
+    points: Floats,
+    positions_m: Floats,
+    least_m: float,
+    clues: VerticalClues,
+    compass: Floats | None = None,
+    sorties: Sequence[int] = (),
 ) -> PlacementFit:
     """Fits points (n, 3) of a model, in order of time, to their positions (n, 3) in ENU, which may be NaN.
 
     `least_m` is the least sigma of a position against the others. `compass` (k, 3, 3) are measurements of the rotation
     from the model to ENU, of which only the heading counts. Without positions, the model keeps its scale and origin.
+    The heights of a plain receiver have another error in each of the n `sorties`.
     """
     known, up = np.isfinite(positions_m).all(axis=1), clues.likeliest()
     # Rows of crops meet in one point too. So the vertical that all other priors show stays a candidate.
@@ -100,9 +109,10 @@ def fit_placement(
     if (stated_m := clues.priors.receiver_sigma_m) is not None and clues.looks_ahead(up, CARRIED_RAD):
         drift_m = _CARRIED_HEIGHT_M
         sigma_m = np.maximum(stated_m, (least_m, least_m, drift_m))
-    problem = _PlacementProblem(
-        points[known], positions_m[known], sigma_m, clues, np.zeros((0, 3, 3)) if compass is None else compass
-    )
+    compass = np.zeros((0, 3, 3)) if compass is None else compass
+    sortie = np.array(sorties)[known] if sorties and stated_m is not None else np.zeros(known.sum(), np.int64)
+    sortie_sigma_m = 0.0 if stated_m is None else _SORTIE_SHARE * float(stated_m[2])
+    problem = _PlacementProblem(points[known], positions_m[known], sigma_m, clues, compass, sortie, sortie_sigma_m)
     if np.count_nonzero(known) < 2 or not np.ptp(points[known], axis=0).any():
         return problem.level(best_rotation(up[None], _UP[None]))
     ours, theirs = (some - np.median(some, axis=0) for some in (problem.points, problem.positions_m))
@@ -134,6 +144,8 @@ class _PlacementProblem:
     least_m: Floats  # (3,)
     clues: VerticalClues
     compass: Floats  # (k, 3, 3)
+    sortie: Ints  # (n,)
+    sortie_sigma_m: float  # Of the error that the heights of one sortie share
 
     def level(self, rotation: Floats) -> PlacementFit:
         """The placement by the clues and the compass alone."""
@@ -171,18 +183,22 @@ class _PlacementProblem:
 
         def residuals(step: Floats) -> Floats:
             turned = rotation_from_vector(step[:3]) @ rotation
-            of_positions = errors_m(usual, scale * (1.0 + step[3]), turned)[usual] / sigma_m
+            off_m = errors_m(usual, scale * (1.0 + step[3]), turned)[usual]
+            of_positions = self._discount_steps(off_m, usual, sigma_m[2]) / sigma_m
             return np.append(of_positions, self._clue_residuals(turned))
 
         covariance: Floats = np.eye(4)
+        sigma_m = self.least_m
         for _ in range(_ROUNDS):
-            noise_m, sigma_m = self._measure_noise(errors_m(usual, scale, rotation)[usual])
+            off_m = errors_m(usual, scale, rotation)[usual]
+            noise_m, sigma_m = self._measure_noise(self._discount_steps(off_m, usual, sigma_m[2]))
             step, jacobian = _minimise(residuals, 4)
             scale, rotation = scale * (1.0 + step[3]), rotation_from_vector(step[:3]) @ rotation
             covariance = _invert(jacobian * (1.0, 1.0, 1.0, 1.0 + step[3]))
             off_m = np.linalg.norm(errors_m(usual, scale, rotation), axis=1)
             usual = off_m <= BLUNDER_SIGMAS * max(float(np.median(off_m)), self.least_m.max())
-        noise_m, _ = self._measure_noise(errors_m(usual, scale, rotation)[usual])
+        off_m = errors_m(usual, scale, rotation)[usual]
+        noise_m, _ = self._measure_noise(self._discount_steps(off_m, usual, sigma_m[2]))
         cost = _INDEPENDENT * np.sum(np.log(noise_m**2 + self.least_m**2)) + np.sum(self._clue_residuals(rotation) ** 2)
         shift_m = np.mean((self.positions_m - scale * self.points @ rotation.T)[usual], axis=0)
         scale_sigma = float(np.sqrt(covariance[3, 3])) if scale > 0.0 else np.inf
@@ -190,6 +206,18 @@ class _PlacementProblem:
         return cost, PlacementFit(
             Similarity(scale, rotation, shift_m), covariance[:3, :3], scale_sigma, noise_m, misfit
         )
+
+    def _discount_steps(self, errors_m: Floats, rows: Bools, sigma_m: float) -> Floats:
+        """The errors (k, 3) of these rows, decorrelated: the mean height of a sortie has a larger sigma than `sigma_m`.
+
+        Otherwise a step between two strips would pass for a tilt.
+        """
+        _, sortie, counts = np.unique(self.sortie[rows], return_inverse=True, return_counts=True)
+        if len(counts) < 2:
+            return errors_m
+        means_m = np.bincount(sortie, errors_m[:, 2]) / counts
+        weights = sigma_m / np.sqrt(sigma_m**2 + counts * self.sortie_sigma_m**2)
+        return errors_m - np.outer(((1.0 - weights) * means_m)[sortie], _UP)
 
     def _measure_noise(self, errors_m: Floats) -> tuple[Floats, Floats]:
         """(3,) noise of errors (n, 3), and the sigma that each would have if they were independent."""

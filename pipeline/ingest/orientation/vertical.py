@@ -52,6 +52,7 @@ class VerticalPriors:
     edges: VanishingPoint | None = None
     # Sigmas (3,) of the positions if the heights come from a plain GNSS receiver, with no barometer and no RTK
     receiver_sigma_m: Floats | None = None
+    sorties: Sequence[int] = ()  # That of each photo; such a receiver has another error of its heights in each
 
 
 NO_PRIORS = VerticalPriors()

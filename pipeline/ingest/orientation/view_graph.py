@@ -43,6 +43,8 @@ _NEAREST, _SECTORS = 4, 6
 _AMONG = 64
 # Every third photo checks the log between strips.
 _ACROSS_EVERY = 3
+# So many pairs check the log between a sortie and the others.
+_PER_SORTIE = 3
 # Large features take twenty times as long. So a flight tries `_LARGE_PER_FLIGHT` pairs, plus `_LARGE_SHARE` per photo.
 _LARGE_PER_FLIGHT, _LARGE_SHARE = 10, 0.1
 # Each round tries a photo with `_SIMILAR` that look alike, if they have `_FEWEST_VOTES` among the strongest features.
@@ -170,6 +172,19 @@ class ViewGraph:
         pairs = []
         for k, (others, apart_m) in islice(enumerate(self._neighbours(centres)), 0, None, _ACROSS_EVERY):
             pairs += [(k, other) for other in others[np.abs(way_m[others] - way_m[k]) > 2.0 * apart_m][:1].tolist()]
+        self._try(SMALL_FEATURES, pairs)
+
+    def link_across_sorties(self, sorties: Ints) -> None:
+        """Tries some photos of each sortie (n,) with the nearest of another, whose heights may have another zero."""
+        places_m = np.array([photo.logged.centre[:2] for photo in self.photos]).reshape(-1, 2)
+        is_known = np.isfinite(places_m).all(axis=1)
+        pairs = []
+        for sortie in np.unique(sorties[is_known])[1:]:
+            own = np.flatnonzero(is_known & (sorties == sortie))
+            others = np.flatnonzero(is_known & (sorties != sortie))
+            apart_m, nearest = map(np.asarray, cKDTree(places_m[others]).query(places_m[own]))
+            closest = np.argsort(apart_m, kind="stable")[:_PER_SORTIE]
+            pairs += zip(own[closest].tolist(), others[nearest[closest]].tolist(), strict=True)
         self._try(SMALL_FEATURES, pairs)
 
     def link_neighbours(self) -> None:

@@ -175,7 +175,8 @@ def model_systematic_errors(
     takeoff = number_sorties(poses, centre_m, time_s) * options.sortie_errors
 
     measured = np.broadcast_to(measured, (len(poses), 6))
-    common = _median_of_measured(np.array([[*at.common.gimbal_rad, *at.receiver_sigma_m] for at in poses]), measured)
+    stated = np.array([[*at.common.gimbal_rad, *at.receiver_sigma_m] for at in poses])
+    common = _median_of_measured(stated, measured)
     common_rad, common_m = common[:3], common[3:]
     # In velocities between the logged positions, their own noise and jumps would look like a delay of the clock.
     of_positions = _split_position_errors(poses, time_s, centre_m if first_m is None else first_m, common_m)
@@ -188,6 +189,7 @@ def model_systematic_errors(
     if common_m.any() and noise_rad > np.radians(options.horizon_deg):
         tilt_rad, horizon_rad = np.maximum([tilt_rad, horizon_rad], options.tilt_per_noise * noise_rad)
     of_takeoff = _ONE_CAUSE if takeoff.any() else 0.0
+    sortie_factors = _rate_receivers(stated[:, 3:], measured[:, 3:], takeoff)[:, :, None]
 
     constants = [
         _Error(BORESIGHT, common_rad, turns=gimbal),
@@ -204,7 +206,7 @@ def model_systematic_errors(
         _Error(["tilt"] * 2, tilt_rad, turns=gimbal[:, :, 1:]),
         _Error(["horizon"] * 2, horizon_rad, turns=_LEVEL),
         _Error(["mount"] * 3, of_takeoff * common_rad, turns=gimbal),
-        _Error(["place", "place", "start height"], of_takeoff * common_m, shifts=_ENU),
+        _Error(["place", "place", "start height"], of_takeoff * common_m, shifts=sortie_factors * _ENU),
     ]
     if all(pose.body_axes is not None for pose in poses):
         # A mount and a delay are all that such poses share.
@@ -243,8 +245,23 @@ def model_systematic_errors(
 
 
 def _median_of_measured(values: Floats, measured: Bools) -> Floats:
-    """(6,) medians of the values (n, 6) that are measured; of all, where none is."""
+    """(k,) medians of the values (n, k) that are measured; of all, where none is."""
     return np.nanmedian(np.where(measured | ~measured.any(axis=0), values, np.nan), axis=0)
+
+
+def _rate_receivers(sigmas_m: Floats, measured: Bools, takeoff: Ints) -> Floats:
+    """(n, 3) factors for the own error of each sortie; above 1 where its `sigmas_m` (n, 3) exceed those of most photos.
+
+    The errors that all photos share have the usual sigmas, so the sortie must carry the rest.
+    """
+    usual_m = _median_of_measured(sigmas_m, measured)
+    factors = np.ones_like(sigmas_m)
+    for rows in rows_by_group(takeoff).values():
+        own_m = _median_of_measured(sigmas_m[rows], measured[rows])
+        is_worse = measured[rows].any(axis=0) & (own_m > usual_m) & (usual_m > _NONE)
+        ratio = np.divide(own_m, usual_m, out=np.ones(3), where=is_worse)
+        factors[rows] = np.sqrt(1.0 + (ratio**2 - 1.0) / _ONE_CAUSE**2)
+    return factors
 
 
 def _model_walk(time_s: Floats, takeoff: Ints, holds_s: Floats) -> ReceiverWalk:

@@ -37,7 +37,7 @@ RELEASES = {
     "0.6.0": Release("0.6.0", {"ingest": 30, "refine": 34, "fuse": 29, "score": 23}),
     "0.7.0": Release("0.7.0", {"ingest": 31, "refine": 36, "fuse": 32, "score": 24}),
     "0.8.0": Release("0.8.0", {"ingest": 32, "refine": 38, "fuse": 33, "score": 25}),
-    "0.9.0": Release("0.9.0", {"ingest": 37, "refine": 41, "fuse": 36, "score": 27}),
+    "0.9.0": Release("0.9.0", {"ingest": 38, "refine": 42, "fuse": 36, "score": 27}),
 }
 
 

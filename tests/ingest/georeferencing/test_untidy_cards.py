@@ -125,6 +125,20 @@ def test_a_second_camera_may_start_with_an_old_fix_too():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(7089, id="a step between two strips is no tilt"),
+        pytest.param(7184, id="two climbs that fit their logs are compared with each other"),
+        pytest.param(367, id="one drone of two has only late tags for its clock"),
+    ],
+)
+def test_each_sortie_has_errors_of_its_own(seed):
+    outcome = judge_card(Card.draw(seed))
+    assert outcome.right == outcome.exposures > 0, outcome
+
+
+@pytest.mark.slow
 def test_tags_find_the_right_event_where_a_rough_offset_is_nearer_to_the_next():
     card = Card.draw(951)
     assert (card.kind, card.events[-1]) == ("tagged", "rough offset")

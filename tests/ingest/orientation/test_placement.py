@@ -129,6 +129,17 @@ def test_drifting_heights_of_a_phone_do_not_tilt_a_walk(drift_m):
     assert tilt_deg(error) < min(5.0, 2.5 * np.degrees(fit.tilt_sigma_rad))
 
 
+@pytest.mark.parametrize("step_m", [-5.0, 3.0])
+def test_a_step_in_the_heights_of_two_sorties_does_not_tilt_their_strips(step_m):
+    sorties = [1] * 12 + [2] * 12
+    centres = [(east_m, 15.0 * k, 60.0) for east_m in (0.0, 25.0) for k in range(12)]
+    truth = poses_at([(0.0, -90.0)] * 24, centres)
+    positions = truth.centre + np.outer(np.equal(sorties, 2), step_m * UP)
+    priors = VerticalPriors(receiver_sigma_m=np.array([2.0, 2.0, 3.0]), sorties=sorties)
+    fit, error = place(truth, positions, priors=priors)
+    assert tilt_deg(error) < 1.0 < np.degrees(fit.tilt_sigma_rad) < 3.0
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_rows_of_crops_that_pass_for_vertical_edges_do_not_lay_a_line_on_its_side(seed):
     truth = poses_at([(yaw, -30.0) for yaw in [0.0] * 6 + [20.0, 40.0]], [(0.0, 12.0 * k, 90.0) for k in range(8)])

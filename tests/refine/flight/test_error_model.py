@@ -8,7 +8,7 @@ import pytest
 from epitransfer.pipeline.core.geometry.cameras import Camera, LensSigmas
 from epitransfer.pipeline.core.geometry.poses import MeasuredPose, PoseSigmas
 from epitransfer.pipeline.refine.feature_tracks import TrackShard, tracks_by_ref
-from epitransfer.pipeline.refine.flight.systematic_errors import model_systematic_errors
+from epitransfer.pipeline.refine.flight.systematic_errors import DRIFTS, model_systematic_errors
 from tests.support.scenes.refinement_scenes import DEG, OWN, log_of, matched, named, placement, seen_in
 from tests.support.shortcuts import refine_flight
 
@@ -94,6 +94,19 @@ def test_take_offs_are_told_apart_by_pauses_and_by_drones_that_fly_together():
     assert count(5.0 * k, 2.0 * k + 60.0 * (k > 9)) == 1
     assert count(5.0 * k, 2.0 * k + 200.0 * (k > 9)) == 2
     assert count(5.0 * k + 900.0 * (k % 2), 2.0 * k) == 2
+
+
+def test_a_plain_receiver_keeps_its_sigma_beside_more_photos_with_rtk():
+    rtk = replace(COMMON, position_m=np.full(3, 0.02))
+    poses = [
+        MeasuredPose(np.eye(3), np.array([5.0 * k, 0.0, 50.0]), OWN, COMMON if k > 14 else rtk, sortie=1 + (k > 14))
+        for k in range(20)
+    ]
+    errors = model_systematic_errors(poses, 2.0 * np.arange(20))
+    east = DRIFTS.index("place")
+    of_sortie_m = errors.drift_jacobian[:, 3, east] * errors.further_sigma[east - 1]
+    assert of_sortie_m[15:] == pytest.approx(1.5, rel=0.01)
+    assert 0.01 < of_sortie_m[:15].max() < 0.02
 
 
 @pytest.mark.slow

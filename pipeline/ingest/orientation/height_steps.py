@@ -69,6 +69,8 @@ def find_height_steps(model: OrientedFlight) -> dict[int, HeightStep]:
     clues = VerticalClues.of(poses, part.logged.rotation, part.links, part.priors)
     sigma_m = find_position_sigma(flight)
     fit = fit_placement(_centre_each(poses.centre, groups), _centre_each(part.logged.centre, groups), sigma_m, clues)
+    if np.isinf(fit.scale_sigma):
+        return {}
     placed_m = fit.enu_from_model.points(poses.centre)
     excess_m = part.logged.centre[:, 2] - placed_m[:, 2]
 

@@ -81,8 +81,8 @@ class PairPoints:
         (ref, src), (start, end) = np.split(rays, 2), np.split(placed.centre[frames] + seen.shift_m, 2)
         # The ray of ref meets the plane through the ray of src that stands upright on their epipolar plane.
         normal = np.cross(np.cross(end - start, ref), src)
-        with np.errstate(divide="ignore", invalid="ignore"):
-            normal /= np.sum(normal * ref, axis=1, keepdims=True)
+        along_ref = np.sum(normal * ref, axis=1, keepdims=True)
+        normal /= np.where(along_ref == 0.0, np.nan, along_ref)
         points = start + ref * np.sum(normal * (end - start), axis=1, keepdims=True)
         away = np.concatenate([points - start, points - end])
         depth = np.sum(away * rotation[:, :, 2], axis=1)

@@ -148,7 +148,9 @@ class BundleProblem(Network):
         common_rad = np.array([pose.common.gimbal_rad for pose in log.priors.values()])
         replaced_rad = np.fmax(common_rad, _LEAST_REPLACED_RAD) * np.sqrt(self.n_frames)
         sigma[:, :3] = np.where(measured[:, :3], np.maximum(sigma[:, :3], noise[:3]), replaced_rad)
-        sigma[:, 3:] = np.where(sigma[:, 3:] < RTK_M, sigma[:, 3:], np.maximum(sigma[:, 3:], noise[3:]))
+        # The share of a clock error comes on top of the noise: later rounds take it out if the clock is right.
+        noisy_m = np.hypot(noise[3:], self.shared.clock_shift_sigma_m)
+        sigma[:, 3:] = np.where(sigma[:, 3:] < RTK_M, sigma[:, 3:], np.maximum(sigma[:, 3:], noisy_m))
         yaw_drift_rad = max(float(np.std(by_axis[0])) if len(by_axis[0]) and self.options.yaw_drift else 0.0, LEAST_RAD)
         return replace(problem, own_sigma=sigma, measured=measured, yaw_drift_rad=yaw_drift_rad, jitter_s=jitter_s)
 

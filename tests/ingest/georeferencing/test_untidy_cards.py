@@ -139,6 +139,13 @@ def test_each_sortie_has_errors_of_its_own(seed):
 
 
 @pytest.mark.slow
+def test_noisy_tags_near_turns_do_not_outweigh_the_others_if_the_clock_is_right():
+    """With a fifth of the sigma of the others, these tags would turn the map by four of its sigmas."""
+    outcome = judge_card(Card.draw(646))
+    assert outcome.right == outcome.exposures > 0, outcome
+
+
+@pytest.mark.slow
 def test_tags_find_the_right_event_where_a_rough_offset_is_nearer_to_the_next():
     card = Card.draw(951)
     assert (card.kind, card.events[-1]) == ("tagged", "rough offset")

@@ -125,12 +125,12 @@ class Warnings(Work):
         self.texts.append(text)
 
 
-def write_model(path, house_m, width=100):
-    heights = np.add.outer(np.arange(100.0), np.arange(width)) / 50.0
+def write_model(path, house_m, width=100, *, has_ground=True):
+    heights = has_ground * (100.0 + np.add.outer(np.arange(100.0), np.arange(width)) / 50.0)
     heights[40:55, 5:20] += house_m
     place = rasterio.Affine(1.0, 0.0, MIDDLE[0] - 25.0, 0.0, -1.0, MIDDLE[1] + 50.0)
     with rasterio.open(path, "w", "GTiff", width, 100, 1, CRS, place, "float64") as file:
-        file.write(100.0 + heights, 1)
+        file.write(heights, 1)
     return read_height_tile(path)
 
 
@@ -147,6 +147,19 @@ def test_of_a_dsm_and_a_dtm_one_is_used_and_the_other_is_named(tmp_path, kind, w
     ((other, reason),) = chosen.set_aside
     assert used in reason
     assert other.name in work.texts[0]
+
+
+def test_heights_above_the_ground_are_refused_alone_and_set_aside_beside_their_terrain(tmp_path):
+    def choose(*tiles):
+        return choose_height_model(Warnings(), LidarSurvey(tiles, FRAME, None, "navd88"), np.zeros((1, 3)), None)
+
+    above_ground = write_model(tmp_path / "a.tif", 6.0, has_ground=False)
+    with pytest.raises(EmptyResultError) as refusal:
+        choose(above_ground)
+    assert refusal.value.code == "E-LIDAR-22"
+    assert "give the model of the terrain" in refusal.value.hint
+    terrain = write_model(tmp_path / "b.tif", 0.0)
+    assert choose(above_ground, terrain).tiles == (terrain,)
 
 
 def test_a_tile_with_swapped_axes_is_named_beside_others(tmp_path):

@@ -112,6 +112,11 @@ WRONG_RESULTS = (
         "0.9.0", "refine", RunTraits.has_positions,
     ),
     WrongResult(
+        "with noisy positions and turns",
+        "The positions near turns could get too much weight, and turn or bend the map",
+        "0.9.0", "refine", RunTraits.has_positions,
+    ),
+    WrongResult(
         "scores against coarse rasters, flat sites and woods",
         "**The limits of the reference were charged to the map**",
         "0.9.0", "score", RunTraits.is_scored_by_survey,

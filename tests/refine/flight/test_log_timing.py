@@ -60,6 +60,19 @@ def test_changes_of_the_logged_speed_show_the_delay():
     assert np.abs(off_m @ FORWARD).max() < 3.0 * np.sqrt(FORWARD @ covariance @ FORWARD).max() < 0.15
 
 
+@pytest.mark.costly
+@pytest.mark.parametrize("ways", [[1.0], [1.0, 1.0, 1.0, -1.0, -1.0, -1.0]])
+def test_the_sigmas_cover_two_drones_with_different_delays(ways):
+    is_second = np.arange(FRAMES) >= FRAMES // 2
+    velocity = 3.0 * VELOCITY * np.resize(ways, FRAMES)[:, None]
+    poses = log_with_rtk(velocity, np.where(is_second, DELAY_S, 2.0 * DELAY_S))
+    poses = {name: replace(poses[name], sortie=1 + int(second)) for name, second in zip(poses, is_second, strict=True)}
+    _, off_m, covariance = adjust(poses)
+    sigma_m = np.sqrt(FORWARD @ covariance @ FORWARD)
+    assert np.all(np.abs(off_m @ FORWARD) < 2.0 * sigma_m)
+    assert sigma_m.max() < 1.5 * 7.5 * DELAY_S
+
+
 def test_a_delay_moves_opposite_strips_opposite_ways():
     one, back, *_ = log_with_rtk(VELOCITY * np.resize([1.0, -1.0], FRAMES)[:, None], 0.0).values()
     expected_m2 = RTK_M**2 + 0.02**2 - (2.5 * DELAY_S) ** 2

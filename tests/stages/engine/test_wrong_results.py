@@ -140,7 +140,11 @@ def test_the_tables_rule_out_cameras_and_headings_unless_they_are_lost(archives)
         pq.write_table(table, run / f"{name}.parquet")
 
     # No table tells these.
-    always = {"of sites with water or traffic", "of a nadir grid, with a rolling shutter and no logged velocities"}
+    always = {
+        "of sites with water or traffic",
+        "of a nadir grid, with a rolling shutter and no logged velocities",
+        "with noisy positions and turns",
+    }
     as_release(run, "e237652")
     assert list_maps(run) == {heading, *always}
     replace_column("frames", "yaw_deg", [30.0, 31.0, -150.0, -149.0])

@@ -83,8 +83,7 @@ def ingest_flight(inputs: IngestInputs, config: IngestConfig, folders: IngestFol
     log = georeference_flight(IngestJob(inputs, config, folders, work, recordings))
     model = _reconstruct(log)
     log, model = _try_spare_band(log, model)
-    log, model = _correct_mount(log, model)
-    log, model = _level_heights(log, model)
+    log, model = _correct_mount_and_heights(log, model)
     log, model = _calibrate_boresights(log, model)
     absolute = _orient_absolutely(model, log)
     if absolute is None:
@@ -125,25 +124,30 @@ def _rate(model: OrientedFlight, n_exposures: int) -> float:
     return rate_orientation(model.log_support.role, len(model.found.flight.first_poses), n_exposures)
 
 
-def _correct_mount(log: GeoreferencedFlight, model: OrientedFlight) -> tuple[GeoreferencedFlight, OrientedFlight]:
-    """If the photos contradict the stated mount, they are oriented again without that error."""
+def _correct_mount_and_heights(
+    log: GeoreferencedFlight, model: OrientedFlight
+) -> tuple[GeoreferencedFlight, OrientedFlight]:
+    """If the heights of sorties have different zeros, the photos are oriented again with one."""
+    mounted, model, warnings = _correct_mount(log, model)
+    if steps := find_height_steps(model):
+        # A step tilts the model, and that looks like a wrong mount. So the stated one is tried again.
+        levelled = replace(log, flight=level_sorties(log.flight, steps))
+        mounted, model, warnings = _correct_mount(levelled, _reconstruct(levelled))
+        warnings += [step.describe() for step in steps.values()]
+    for warning in warnings:
+        log.job.work.warn(warning)
+    return mounted, model
+
+
+def _correct_mount(
+    log: GeoreferencedFlight, model: OrientedFlight
+) -> tuple[GeoreferencedFlight, OrientedFlight, list[str]]:
+    """If the photos contradict the stated mount, they are oriented again without that error; then a warning."""
     job = log.job
     if not job.recordings.logs or not (check := check_mount(model, Mount.of(job.config.mount))):
-        return log, model
-    if check.n_wrong:
-        job.work.warn(check.describe())
+        return log, model, []
     log = replace(log, flight=check.apply(log.flight))
-    return log, _reconstruct(log)
-
-
-def _level_heights(log: GeoreferencedFlight, model: OrientedFlight) -> tuple[GeoreferencedFlight, OrientedFlight]:
-    """If the heights of sorties have different zeros, the photos are oriented again with one."""
-    if not (steps := find_height_steps(model)):
-        return log, model
-    for step in steps.values():
-        log.job.work.warn(step.describe())
-    log = replace(log, flight=level_sorties(log.flight, steps))
-    return log, _reconstruct(log)
+    return log, _reconstruct(log), [check.describe()] if check.n_wrong else []
 
 
 def _calibrate_boresights(

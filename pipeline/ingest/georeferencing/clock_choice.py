@@ -93,7 +93,7 @@ def choose_clock(
     `logs` of the same flight share its times. `expected` is the likely offset to UTC and its sigma, s.
     """
     strong = [one for one in candidates if not any(_replaces(other, one) for other in candidates)]
-    odds = {one: _log_odds(one, expected) + _support(one, logs) for one in strong}
+    odds = {one: _log_odds(one, expected) + _support(photos, one, logs) for one in strong}
     ranked = sorted(strong, key=lambda one: -odds[one])
     best = ranked[0]
     close = [best, *(one for one in ranked[1:] if odds[best] - odds[one] < _CLOSE and _competes(best, one, strong))]
@@ -116,6 +116,16 @@ def choose_clock(
             return ClockChoice(_logs_of_flight(one, [one], logs), has_rivals=True)
     untried = "" if pair_errors else "; a run also compares the content of the photos, which may decide"
     return ClockChoice((), _describe_rivals(best, close[1 + int(np.argmin(lead[0, 1:]))]) + untried, has_rivals=True)
+
+
+def select_tested(guesses: Sequence[ClockCandidate]) -> list[ClockCandidate]:
+    """The guesses that the matches between photos confirm, and those of other flights, which may fit as well.
+
+    Matches cannot confirm an offset along a straight line, so the right log may be among the others.
+    """
+    confirmed = [one for one in guesses if one.match.anchors]
+    others = [one for one in guesses if not any(_is_same_flight(one.streams, each.streams) for each in confirmed)]
+    return confirmed + others if confirmed else []
 
 
 def _describe_rivals(one: ClockCandidate, other: ClockCandidate) -> str:
@@ -187,11 +197,13 @@ def _log_odds(one: ClockCandidate, expected: tuple[float, float] | None) -> floa
     return float(match.score - min(in_zone, _WRONG_ZONE + in_any))
 
 
-def _support(one: ClockCandidate, logs: Sequence[LogStreams]) -> float:
+def _support(photos: PhotoTimes, one: ClockCandidate, logs: Sequence[LogStreams]) -> float:
     """Log-odds from other flights: a camera has one clock, so their photos meet events at this offset too."""
-    if one.streams.clock is None:
+    if one.streams.clock is None or not one.covers.any():
         return 0.0
-    utc_ns = one.streams.utc_from_log(one.match.log_ns[~one.covers])
+    # Without the drift of the match: that of one flight is mostly noise, and may be minutes after a week.
+    offsets_ns = one.streams.utc_from_log(one.match.log_ns[one.covers]) - photos.time_ns[one.covers]
+    utc_ns = photos.time_ns[~one.covers] + round(np.median(offsets_ns))
     met = np.zeros(len(utc_ns), np.bool_)
     for streams in logs:
         for events in streams.events if streams.clock else ():

@@ -38,6 +38,7 @@ from epitransfer.pipeline.ingest.georeferencing.clock_choice import (
     choose_clock,
     describe_clock,
     name_owner,
+    select_tested,
 )
 from epitransfer.pipeline.ingest.georeferencing.clock_steps import (
     FEWEST_FOR_NEW_CLOCK,
@@ -283,10 +284,12 @@ class GeoreferencedPhotos:
             candidates = [one for one in candidates if not _may_be_chance(one)]
         if candidates or stated_s is not None or known_s is not None:
             return candidates, refused
-        for streams in logs:
-            tested = (self._correct_clock(photos, streams, match) for match in guess_time_zones(photos, streams))
-            candidates += [ClockCandidate(streams, match) for match in tested if match.anchors]
-        return candidates, refused
+        guesses = [
+            ClockCandidate(streams, self._correct_clock(photos, streams, match))
+            for streams in logs
+            for match in guess_time_zones(photos, streams)
+        ]
+        return select_tested(guesses), refused
 
     def _assign_around_step(self, clock: str, photos: PhotoTimes, cut: int) -> None:
         """The photos before and after a clock was set have an offset each."""

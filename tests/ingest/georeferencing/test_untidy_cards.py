@@ -131,6 +131,8 @@ def test_a_second_camera_may_start_with_an_old_fix_too():
         pytest.param(7089, id="a step between two strips is no tilt"),
         pytest.param(7184, id="two climbs that fit their logs are compared with each other"),
         pytest.param(367, id="one drone of two has only late tags for its clock"),
+        pytest.param(10170, id="a step between two strips is no wrong mount"),
+        pytest.param(10009, id="the drift of a clock in one flight says nothing of the next week"),
     ],
 )
 def test_each_sortie_has_errors_of_its_own(seed):
@@ -143,6 +145,13 @@ def test_noisy_tags_near_turns_do_not_outweigh_the_others_if_the_clock_is_right(
     """With a fifth of the sigma of the others, these tags would turn the map by four of its sigmas."""
     outcome = judge_card(Card.draw(646))
     assert outcome.right == outcome.exposures > 0, outcome
+
+
+@pytest.mark.slow
+def test_two_straight_climbs_at_one_time_do_not_take_each_others_log():
+    card = Card.draw(10145)
+    assert {"second drone", "timer"} <= set(card.events)
+    assert "the photos fit two logs" in judge_card(card).refusal
 
 
 @pytest.mark.slow

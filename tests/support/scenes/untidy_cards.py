@@ -266,7 +266,7 @@ class Card:
         if "other zero" in self.events:
             step_m = rng.choice((-1.0, 1.0)) * rng.choice((rng.uniform(2.0, 30.0), 350.0))
             places_m[1][:, 2] += step_m
-            self.zeros_m += [] if self.has_logs else [step_m]
+            self.zeros_m.append(step_m)
         return np.vstack(places_m)
 
     def _add_logs(self, rng, flight):

@@ -161,9 +161,9 @@ def _compare(card, ingested, flight, hints):
         for row in frames
     }
     # Without a datum, the zero of either sortie is right.
-    zero_m = min(
-        card.zeros_m, key=lambda zero_m: abs(np.median([errors[5] for errors, _ in measured.values()]) - zero_m)
-    )
+    zeros_m = [0.0] if ingested.facts.height_datum == ELLIPSOIDAL else card.zeros_m
+    off_m = np.median([errors[5] for errors, _ in measured.values()])
+    zero_m = min(zeros_m, key=lambda zero_m: abs(off_m - zero_m))
     true_sorties = defaultdict(set)
     for row in frames:
         true_sorties[row["sortie"]].add(card.truth[row["image"]].sortie)

@@ -336,8 +336,7 @@ class GeoreferencedPhotos:
 
     def _describe_guess(self, photos: PhotoTimes, one: ClockCandidate) -> str:
         """Why the time zone alone must not place these photos; or empty."""
-        has_tags = all(photo.position for photo in photos.records)
-        if has_tags or not one.match.is_guess or not hides_clock_error(one.streams, one.match):
+        if not one.match.is_guess or not hides_clock_error(one.streams, one.match):
             return ""
         untried = (
             "" if self.matches is not None else "; a run also compares the content of the photos, which may decide"

@@ -132,6 +132,7 @@ def test_a_second_camera_may_start_with_an_old_fix_too():
         pytest.param(7184, id="two climbs that fit their logs are compared with each other"),
         pytest.param(367, id="one drone of two has only late tags for its clock"),
         pytest.param(10170, id="a step between two strips is no wrong mount"),
+        pytest.param(11085, id="tags on a climb confirm no time zone"),
         pytest.param(10009, id="the drift of a clock in one flight says nothing of the next week"),
     ],
 )

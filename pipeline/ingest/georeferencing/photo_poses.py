@@ -225,7 +225,7 @@ class GeoreferencedPhotos:
                 ambiguity = choice.reason
                 break
             chosen = [self._test_offset(photos, one, stated_s) for one in choice.chosen]
-            if ambiguity := self._describe_guess(photos, chosen[0]):
+            if ambiguity := self._describe_guess(chosen[0]):
                 break
             self._is_offset_spent |= stated_s is not None and best.match.evidence is ClockEvidence.EVENTS
             doubts = [choice.reason] if choice.reason else []
@@ -334,8 +334,8 @@ class GeoreferencedPhotos:
             return replace(one, match=replace(match, hidden_s=_ROUGH_SIGMA_S))
         return one if abs(corrected.offset_s - match.offset_s) <= _RIGHT_OFFSET_S else replace(one, match=corrected)
 
-    def _describe_guess(self, photos: PhotoTimes, one: ClockCandidate) -> str:
-        """Why the time zone alone must not place these photos; or empty."""
+    def _describe_guess(self, one: ClockCandidate) -> str:
+        """Why the time zone alone must not place the photos; or empty."""
         if not one.match.is_guess or not hides_clock_error(one.streams, one.match):
             return ""
         untried = (

@@ -178,7 +178,7 @@ class ViewGraph:
         """Tries some photos of each sortie (n,) with the nearest of another, whose heights may have another zero."""
         places_m = np.array([photo.logged.centre[:2] for photo in self.photos]).reshape(-1, 2)
         is_known = np.isfinite(places_m).all(axis=1)
-        pairs = []
+        pairs: list[tuple[int, int]] = []
         for sortie in np.unique(sorties[is_known])[1:]:
             own = np.flatnonzero(is_known & (sorties == sortie))
             others = np.flatnonzero(is_known & (sorties != sortie))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import numpy as np
 
@@ -25,6 +25,11 @@ _TURN_RAD = np.radians(45.0)
 _LEAST_STEP_M = 2.0
 # Logged velocities are on other axes if their median part across or against the path is larger.
 _LARGEST_SIDEWAYS_M_S = 1.0
+
+
+def list_sorties(poses: Iterable[MeasuredPose]) -> Ints:
+    """(n,) the stored sortie of each pose; 0 if it is unknown."""
+    return np.array([pose.sortie or 0 for pose in poses], np.int64)
 
 
 def number_sorties(poses: Sequence[MeasuredPose], centre_m: Floats, time_s: Floats) -> Ints:

@@ -11,13 +11,14 @@ from epitransfer.pipeline.core.flight import select
 from epitransfer.pipeline.core.geodesy.vertical_datums import ELLIPSOIDAL, TAKEOFF
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
 from epitransfer.pipeline.core.geometry.groups import rows_by_group
+from epitransfer.pipeline.core.geometry.motion import list_sorties
 from epitransfer.pipeline.core.geometry.significance import BLUNDER_SIGMAS
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
 from epitransfer.pipeline.ingest.orientation.lens_revision import OrientedFlight
 from epitransfer.pipeline.ingest.orientation.log_checks import judge_log
 from epitransfer.pipeline.ingest.orientation.model import Orientation, fit_model
-from epitransfer.pipeline.ingest.orientation.parts import find_position_sigma, list_sorties, split_flight, stack_poses
+from epitransfer.pipeline.ingest.orientation.parts import find_position_sigma, split_flight, stack_poses
 from epitransfer.pipeline.ingest.orientation.placement import fit_placement
 from epitransfer.pipeline.ingest.orientation.vertical import VerticalClues
 from epitransfer.pipeline.inputs.readers.photos.pose_accuracy import CONSUMER
@@ -59,7 +60,7 @@ def find_height_steps(model: OrientedFlight) -> dict[int, HeightStep]:
         return {}
     flight = replace(model.found.flight, first_poses=free.flight.first_poses)
     part = max(split_flight(flight, [one.link for one in free.links]), key=lambda one: len(one.rows))
-    sorties = list_sorties(flight)[part.rows]
+    sorties = list_sorties(flight.logged_poses.values())[part.rows]
     sorties[np.isnan(part.logged.centre).any(axis=1)] = 0
     groups = {key: rows for key, rows in sorted(rows_by_group(sorties).items()) if key and len(rows) >= _FEWEST_PHOTOS}
     if len(groups) < 2:

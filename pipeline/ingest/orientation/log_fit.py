@@ -8,11 +8,12 @@ from itertools import compress
 import numpy as np
 
 from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geometry.motion import list_sorties
 from epitransfer.pipeline.core.geometry.rotations import vector_from_rotation
 from epitransfer.pipeline.core.geometry.significance import BLUNDER_SIGMAS
 from epitransfer.pipeline.core.workers.work import Map
 from epitransfer.pipeline.ingest.orientation.links import Link, pixel_size, unit_vectors
-from epitransfer.pipeline.ingest.orientation.parts import has_pose, list_sorties, stack_poses
+from epitransfer.pipeline.ingest.orientation.parts import has_pose, stack_poses
 from epitransfer.pipeline.ingest.orientation.reconstruction import SIGMA_PX
 from epitransfer.pipeline.ingest.orientation.rotation_averaging import LINK_SIGMA_RAD
 from epitransfer.pipeline.ingest.orientation.scene_distance import LEVEL_WITHIN
@@ -43,7 +44,7 @@ def find_confirming_links(links: Sequence[Link], log: Flight, limit_rad: float, 
     distance_m = np.array([points.distance.distance_m if points.distance else np.nan for points in found])
     # A late position or a compass error is the same along a strip, so links between strips are judged apart.
     # So are those between sorties, however few they are.
-    between = np.ptp(list_sorties(log)[ends], axis=1) > 0
+    between = np.ptp(list_sorties(log.logged_poses.values())[ends], axis=1) > 0
     usual_rad = max(np.quantile(miss_rad[kind], _NEARLY_ALL) for kind in (across, ~across, between) if kind.any())
     if usual_rad >= limit_rad or np.isnan(below_m).all():
         return []

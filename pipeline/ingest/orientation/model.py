@@ -11,6 +11,7 @@ from epitransfer.pipeline.core.flight import FirstPose, Flight, select
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.groups import label_loops
+from epitransfer.pipeline.core.geometry.motion import list_sorties
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.orientation.initial_model import (
     change_lenses,
@@ -29,7 +30,7 @@ from epitransfer.pipeline.ingest.orientation.model_adjustment import adjust_mode
 from epitransfer.pipeline.ingest.orientation.model_checks import cut_hinges, fits_poses, measure_unfit_share
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
 from epitransfer.pipeline.ingest.orientation.pair_search import match_left_over, match_predicted
-from epitransfer.pipeline.ingest.orientation.parts import list_sorties, place_parts
+from epitransfer.pipeline.ingest.orientation.parts import place_parts
 from epitransfer.pipeline.ingest.orientation.placement import PlacementFit
 from epitransfer.pipeline.ingest.orientation.reconstruction import Reconstruction
 from epitransfer.pipeline.ingest.orientation.resection import resect_photos
@@ -94,7 +95,7 @@ def orient_photos(
         graph.update_photos(lenses, {})
     graph.link_in_sequence()
     graph.link_across_strips()
-    graph.link_across_sorties(list_sorties(log))
+    graph.link_across_sorties(list_sorties(log.logged_poses.values()))
     if confirmed := _confirm_log(graph, log):
         return OrientedModel(confirmed, graph)
     # 3: the best of the initial models.

@@ -12,6 +12,7 @@ import numpy as np
 
 from epitransfer.pipeline.core.flight import FirstPose, Flight, PhotoTags, select
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
+from epitransfer.pipeline.core.geometry.motion import list_sorties
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.workers.work import Map
 from epitransfer.pipeline.ingest.orientation.link_checks import count_votes
@@ -180,11 +181,6 @@ def stack_poses(poses: Mapping[str, CameraPose]) -> CameraPose:
     return CameraPose(np.array([pose.rotation for pose in listed]), np.array([pose.centre for pose in listed]))
 
 
-def list_sorties(log: Flight) -> Ints:
-    """(n,) the sortie of each photo; 0 if it is unknown."""
-    return np.array([pose.sortie or 0 for pose in log.logged_poses.values()], np.int64)
-
-
 def has_pose(logged: CameraPose) -> Bools:
     """(n,) whether the log has both rotation and position."""
     return np.asarray(np.isfinite(logged.rotation[:, 0] + logged.centre).all(axis=1))
@@ -212,5 +208,5 @@ def _read_priors(log: Flight, names: Sequence[str]) -> VerticalPriors:
     stated_m = [pose.common.position_m for pose, one in zip(poses, tags, strict=True) if one.has_plain_gnss]
     positioned = sum(np.isfinite(pose.centre).all() for pose in poses)
     receiver_sigma_m = np.median(stated_m, axis=0) if 2 * len(stated_m) > positioned else None
-    sorties = [pose.sortie or 0 for pose in poses]
+    sorties = list_sorties(poses).tolist()
     return VerticalPriors([one.orientation for one in tags], receiver_sigma_m=receiver_sigma_m, sorties=sorties)

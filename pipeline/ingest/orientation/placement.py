@@ -15,6 +15,7 @@ from epitransfer.pipeline.core.geometry.significance import BLUNDER_SIGMAS
 from epitransfer.pipeline.ingest.orientation.links import Link
 from epitransfer.pipeline.ingest.orientation.vertical import NO_PRIORS, VerticalClues, VerticalPriors
 from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS
+from epitransfer.pipeline.refine.flight.systematic_errors import ONE_CAUSE
 
 # Errors of neighbouring positions are alike. Unless they show otherwise, all count as this number of independent ones.
 _INDEPENDENT = 4.0
@@ -26,8 +27,6 @@ CARRIED_RAD = np.radians(35.0)
 _CARRIED_HEIGHT_M = 10.0
 # Such heights cannot hold a model if they leave its tilt open by more than this angle.
 _OPEN_TILT_RAD = np.radians(DEFAULT_OPTIONS.open_tilt_deg)
-# The share of a receiver's sigma that is new in each sortie: half the variance, as in the adjustment.
-_SORTIE_SHARE = 0.5**0.5
 _ROUNDS = 4
 _ROLLS_RAD = np.radians(np.arange(0.0, 360.0, 10.0))
 # Information that keeps the sigmas of what is open finite.
@@ -111,7 +110,7 @@ def fit_placement(
         sigma_m = np.maximum(stated_m, (least_m, least_m, drift_m))
     compass = np.zeros((0, 3, 3)) if compass is None else compass
     sortie = np.array(sorties)[known] if sorties and stated_m is not None else np.zeros(known.sum(), np.int64)
-    sortie_sigma_m = 0.0 if stated_m is None else _SORTIE_SHARE * float(stated_m[2])
+    sortie_sigma_m = 0.0 if stated_m is None else ONE_CAUSE * float(stated_m[2])
     problem = _PlacementProblem(points[known], positions_m[known], sigma_m, clues, compass, sortie, sortie_sigma_m)
     if np.count_nonzero(known) < 2 or not np.ptp(points[known], axis=0).any():
         return problem.level(best_rotation(up[None], _UP[None]))

@@ -11,7 +11,7 @@ from numpy.typing import ArrayLike
 
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.groups import rows_by_group
-from epitransfer.pipeline.core.geometry.motion import choose_velocities, number_sorties
+from epitransfer.pipeline.core.geometry.motion import choose_velocities, list_sorties, number_sorties
 from epitransfer.pipeline.core.geometry.poses import DRIFT_HOLDS_S, DRIFT_SHARE, LEVER_SIGMA_M, TAG_AGE_S, MeasuredPose
 from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 
@@ -23,7 +23,7 @@ BAROMETER = "barometer_scale"
 STEP = "takeoff_step_m"
 _CLOCK_SIGMA_S = 0.3
 # The log states one sigma for all that its frames share. No single cause gets more than this share: half the variance.
-_ONE_CAUSE = 0.5**0.5
+ONE_CAUSE = 0.5**0.5
 _KNOT_EVERY_S = DRIFT_HOLDS_S / 2.0
 # How long the errors of a take-off hold: to its end.
 _TAKEOFF_HOLDS_S = 1e5
@@ -119,7 +119,7 @@ def _split_position_errors(
         velocity[[*stated]] = [offsets.velocity_m_s for offsets in stated.values()]
         unsteady[[*stated]] *= min(1.0, delay_s / _USUAL_STEP_S)
     else:
-        most_m = _ONE_CAUSE * np.sqrt(np.mean(receiver_m[:2] ** 2))
+        most_m = ONE_CAUSE * np.sqrt(np.mean(receiver_m[:2] ** 2))
         speed = np.sqrt(np.mean(np.sum(velocity**2, axis=1)))
         delay_s = min(_CLOCK_SIGMA_S, most_m / speed) if speed > 0.0 else 0.0
         lever_m = min(LEVER_SIGMA_M, most_m)
@@ -127,8 +127,7 @@ def _split_position_errors(
     # The offset is what the other causes leave of the log's variance, but has at least half its sigma.
     offset_m = np.sqrt(np.maximum(rest_m2, (receiver_m / 2.0) ** 2))
     if receiver_m.all() and 2 * sum(pose.is_plain_tag for pose in poses) > len(poses):
-        sorties = np.array([pose.sortie or 0 for pose in poses])
-        hidden_s = _measure_hidden_age(velocity, unsteady, sorties, receiver_m[0])
+        hidden_s = _measure_hidden_age(velocity, unsteady, list_sorties(poses), receiver_m[0])
         offset_m = np.hypot(offset_m, hidden_s * velocity.mean(axis=0))
         delay_s = max(delay_s, np.sqrt(max(TAG_AGE_S**2 - hidden_s**2, 0.0)))
     return _PositionErrors(delay_s, velocity, unsteady, lever_m, drift_m, offset_m, is_stated)
@@ -183,12 +182,12 @@ def model_systematic_errors(
     velocity = of_positions.velocity_m_s * measured[:, 3:]
     datum_m = np.median([pose.datum_sigma_m for pose in poses], axis=0)
     # Tilt and horizon are one cause, the gimbal.
-    most_rad = _ONE_CAUSE**2 * common_rad[1:].min()
+    most_rad = ONE_CAUSE**2 * common_rad[1:].min()
     tilt_rad, horizon_rad = np.minimum(np.radians([options.tilt_drift_deg, options.horizon_deg]), most_rad)
     noise_rad = np.median([pose.own.gimbal_rad[1:] for pose in poses])
     if common_m.any() and noise_rad > np.radians(options.horizon_deg):
         tilt_rad, horizon_rad = np.maximum([tilt_rad, horizon_rad], options.tilt_per_noise * noise_rad)
-    of_takeoff = _ONE_CAUSE if takeoff.any() else 0.0
+    of_takeoff = ONE_CAUSE if takeoff.any() else 0.0
     sortie_factors = _rate_receivers(stated[:, 3:], measured[:, 3:], takeoff)[:, :, None]
 
     constants = [
@@ -260,7 +259,7 @@ def _rate_receivers(sigmas_m: Floats, measured: Bools, takeoff: Ints) -> Floats:
         own_m = _median_of_measured(sigmas_m[rows], measured[rows])
         is_worse = measured[rows].any(axis=0) & (own_m > usual_m) & (usual_m > _NONE)
         ratio = np.divide(own_m, usual_m, out=np.ones(3), where=is_worse)
-        factors[rows] = np.sqrt(1.0 + (ratio**2 - 1.0) / _ONE_CAUSE**2)
+        factors[rows] = np.sqrt(1.0 + (ratio**2 - 1.0) / ONE_CAUSE**2)
     return factors
 
 

@@ -95,12 +95,6 @@ def test_a_climb_without_a_compass_states_that_it_may_face_anywhere(seed):
 
 
 @pytest.mark.slow
-def test_a_model_that_few_positions_place_states_the_error_of_its_heading():
-    outcome = judge_card(Card.draw(5198))
-    assert outcome.right == outcome.exposures > 0, outcome
-
-
-@pytest.mark.slow
 def test_the_way_from_one_old_fix_to_another_places_no_map():
     card = Card.draw(1, "plain", [], "strip")
     half = len(card.photos) // 2
@@ -119,15 +113,12 @@ def test_photos_without_tags_share_the_unknown_age_of_the_few_that_place_them():
 
 
 @pytest.mark.slow
-def test_a_second_camera_may_start_with_an_old_fix_too():
-    outcome = judge_card(Card.draw(533))
-    assert outcome.right == outcome.exposures > 0, outcome
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",
     [
+        pytest.param(5198, id="a model that few positions place states the error of its heading"),
+        pytest.param(533, id="a second camera may start with an old fix too"),
+        pytest.param(646, id="noisy tags near turns do not outweigh the others if the clock is right"),
         pytest.param(7089, id="a step between two strips is no tilt"),
         pytest.param(7184, id="two climbs that fit their logs are compared with each other"),
         pytest.param(367, id="one drone of two has only late tags for its clock"),
@@ -136,15 +127,8 @@ def test_a_second_camera_may_start_with_an_old_fix_too():
         pytest.param(10009, id="the drift of a clock in one flight says nothing of the next week"),
     ],
 )
-def test_each_sortie_has_errors_of_its_own(seed):
+def test_every_photo_of_a_hard_card_is_right(seed):
     outcome = judge_card(Card.draw(seed))
-    assert outcome.right == outcome.exposures > 0, outcome
-
-
-@pytest.mark.slow
-def test_noisy_tags_near_turns_do_not_outweigh_the_others_if_the_clock_is_right():
-    """With a fifth of the sigma of the others, these tags would turn the map by four of its sigmas."""
-    outcome = judge_card(Card.draw(646))
     assert outcome.right == outcome.exposures > 0, outcome
 
 

@@ -6,10 +6,16 @@ from functools import partial
 from hashlib import sha256
 
 import numpy as np
-from scipy.interpolate import PchipInterpolator
+from scipy.interpolate import CubicSpline, PchipInterpolator
 
 from epitransfer.pipeline.core.geometry.cameras import Camera, LensSigmas
-from epitransfer.pipeline.core.geometry.rotations import enu_from_cam, ned_from_frd, quaternion_from_rotation
+from epitransfer.pipeline.core.geometry.rotations import (
+    ENU_FROM_NED,
+    FRD_FROM_RDF,
+    enu_from_cam,
+    ned_from_frd,
+    quaternion_from_rotation,
+)
 from epitransfer.pipeline.ingest.georeferencing.log_streams import Mount
 from epitransfer.pipeline.inputs.readers.flight_log import (
     AttitudeStream,
@@ -41,6 +47,14 @@ LENS = CameraCalibration(
 HEIGHT_M = 60.0
 # Of the step along a strip.
 _CLIMB_SHARE = 0.15
+# Sigmas of east, north and up, m, and of yaw, pitch and roll, rad; and the time for which each holds, s.
+_UNITS = np.repeat([1.0, np.radians(1.0)], 3)
+_GUSTS = _UNITS * (0.15, 0.15, 0.1, 1.0, 2.0, 2.0), 2.0
+_LOG_ERRORS = (
+    (_UNITS * (0.6, 0.6, 1.0, 1.0, 0.2, 0.2), 3600.0),
+    (_UNITS * (0.2, 0.2, 0.2, 0.3, 0.1, 0.1), 30.0),
+    (_UNITS * (0.02, 0.02, 0.02, 0.05, 0.05, 0.05), 0.4),
+)
 _DAY_S = 86_400.0
 _NEVER_SET = datetime(2000, 1, 1, tzinfo=UTC)
 
@@ -90,17 +104,28 @@ class _Flight:
         path = PchipInterpolator(self.path.x, self.path(self.path.x) + np.array([east_m, 0.0, 0.0, 0.0]))
         return replace(self, start_s=self.start_s + later_s, path=path)
 
+    def sway(self, time_s):
+        """(n, 6) position, yaw, pitch and roll of the vehicle in the gusts of this flight."""
+        return np.pad(self.path(time_s), ((0, 0), (0, 2))) + self._wander(time_s, *_GUSTS)
+
+    def _wander(self, time_s, sigmas, holds_s):
+        """(n, 6) smooth noise. Each flight has its own, also one that repeats a mission."""
+        rng = np.random.default_rng([abs(round(1e3 * self.start_s)), round(1e3 * holds_s)])
+        knots_s = np.arange(-holds_s, self.end_s + 2.0 * holds_s, holds_s)
+        return CubicSpline(knots_s, rng.normal(0.0, sigmas, (len(knots_s), 6)))(time_s)
+
     def record(self, name, *, has_events, end_s=None):
         time_s = np.arange(0.0, end_s or self.end_s, 0.2)
-        *centre_m, yaw_rad = self.path(time_s).T
-        latitude, longitude, height_m = HOME.geodetic_from_enu(np.column_stack(centre_m))
+        logged = self.sway(time_s) + sum(self._wander(time_s, *error) for error in _LOG_ERRORS)
+        latitude, longitude, height_m = HOME.geodetic_from_enu(logged[:, :3])
+        above_takeoff_m = logged[:, 2] - logged[0, 2]
         n = len(time_s)
         flags = np.zeros(n, np.int64)
         positions = PositionStream(
-            "POS", ns(time_s), latitude, longitude, height_m, height_m - 48.0, centre_m[2], np.full(n, np.nan),
+            "POS", ns(time_s), latitude, longitude, height_m, height_m - 48.0, above_takeoff_m, np.full(n, np.nan),
             np.full(n, 0.9), np.full(n, 1.5), flags, fused=True,
         )  # fmt: skip
-        q_wxyz = quaternion_from_rotation(ned_from_frd(yaw_rad, 0.0 * yaw_rad, 0.0 * yaw_rad))
+        q_wxyz = quaternion_from_rotation(ned_from_frd(*logged[:, 3:].T))
         triggers_s = self.exposure_s[self.exposure_s < time_s[-1]] if has_events else []
         events = ExposureStream("CAM", ns(triggers_s), np.arange(len(triggers_s)), feedback=False, sigma_s=0.05)
         exposures = (events,) if len(triggers_s) else ()
@@ -217,7 +242,7 @@ class Card:
     def _photograph(self, rng, flights, body, zone_s, *, has_serial):
         flight_of = np.concatenate([np.full(len(one.exposure_s), k) for k, one in enumerate(flights)])
         times_s = np.concatenate([one.start_s + one.exposure_s for one in flights])
-        poses = np.vstack([one.path(one.exposure_s) for one in flights])
+        poses = np.vstack([one.sway(one.exposure_s) for one in flights])
         shown = self._set_clock(rng, times_s, flight_of, zone_s)
         first = (
             9999 - rng.integers(3, len(times_s) - 3)
@@ -237,8 +262,7 @@ class Card:
             name = f"DSC{number + 1:05}"
             while f"{folder}/{name}.JPG" in self.truth:
                 name += " (1)"
-            rotation = enu_from_cam(poses[k, 3], np.radians(self.pitch_deg), 0.0)
-            truth = Exposure((body, flight_of[k]), times_s[k], poses[k, :3], rotation)
+            truth = Exposure((body, flight_of[k]), times_s[k], poses[k, :3], self._aim(poses[k, 3:]))
             digest = sha256(f"{body}-{k}".encode()).hexdigest()
             photo = PhotoRecord(
                 f"{folder}/{name}.JPG", name, digest, 4000, 3000, "A", "B", shown[k], "exif (zone unknown)",
@@ -259,10 +283,17 @@ class Card:
             self.photos.append(photo)
             self.truth[photo.location] = truth
 
+    def _aim(self, vehicle_rad):
+        """A camera on an autopilot is fixed to its vehicle. The others hang from a gimbal."""
+        pitch_rad = np.radians(self.pitch_deg)
+        if not self.has_logs:
+            return enu_from_cam(vehicle_rad[0], pitch_rad, 0.0)
+        return ENU_FROM_NED @ ned_from_frd(*vehicle_rad) @ ned_from_frd(0.0, pitch_rad, 0.0) @ FRD_FROM_RDF
+
     def _measure_positions(self, rng, flights):
         """What a camera's receiver gives at each exposure, without noise."""
         age_s = rng.uniform(0.3, 1.0) if "late tags" in self.events and self.kind != "dji" else 0.0
-        places_m = [one.path(one.exposure_s - age_s)[:, :3] for one in flights]
+        places_m = [one.sway(one.exposure_s - age_s)[:, :3] for one in flights]
         if "other zero" in self.events:
             step_m = rng.choice((-1.0, 1.0)) * rng.choice((rng.uniform(2.0, 30.0), 350.0))
             places_m[1][:, 2] += step_m

@@ -11,28 +11,11 @@ from tests.support.real_data import PROJECT, shared_folder
 
 WAITING = PROJECT / "tests/data/waiting_cases.txt"
 
-# Three checks are outdated in how they get at their result, and run with this text replaced.
-# Two find the project through `import stages`, a name that is not ours.
-_OF_SEASONS = (
-    "import pathlib, stages; print(pathlib.Path(stages.__file__).parents[1])",
-    'import os; print(os.environ["PROJECT"])',
-)
-# One takes any JSON for a result, but a command that fails prints its error as JSON.
-_OF_FILES = "if done.stdout.strip() else", "if done.stdout.strip() and 'error' not in json.loads(done.stdout) else"
-
-
-def _call_script(script):
-    """The command of a check. It still finds its own folder if its text is replaced."""
-    text = script.read_text("utf-8")
-    if script.suffix == ".py":
-        return [sys.executable, "-c", text.replace(*_OF_FILES).replace("__file__", repr(str(script)))]
-    return ["bash", "-c", text.replace(*_OF_SEASONS), script] if _OF_SEASONS[0] in text else ["bash", script]
-
 
 def list_checks(folder):
     """The command of each check, by its name."""
-    checks = {script.parent.name: _call_script(script) for script in folder.glob("files/check.py")}
-    checks |= {f"commands/{script.stem}": _call_script(script) for script in sorted(folder.glob("commands/*.sh"))}
+    checks = {script.parent.name: [sys.executable, script] for script in folder.glob("files/check.py")}
+    checks |= {f"commands/{script.stem}": ["bash", script] for script in sorted(folder.glob("commands/*.sh"))}
     checks |= {
         f"flights/{script.parent.name}": ["bash", script] for script in sorted(folder.glob("flights/*/check.sh"))
     }
@@ -49,7 +32,6 @@ def run_check(command, *programs):
     """The exit code and the output of a check, which finds `epitransfer` in one of these folders or beside Python."""
     path = os.pathsep.join(map(str, [*programs, Path(sys.executable).parent, os.environ["PATH"]]))
     variables = os.environ | {"PATH": path, "MAKEFLAGS": "", "SHARED": str(shared_folder().resolve())}
-    variables["PROJECT"] = str(PROJECT)
     streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     done = subprocess.run(command, cwd=PROJECT, env=variables, text=True, errors="replace", check=False, **streams)
     return done.returncode, done.stdout

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import re
+from collections import ChainMap
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -94,11 +95,13 @@ def parse_stated_camera(data: bytes, where: str = "") -> StatedCamera:
     """
     limits.check_limit(limits.CALIBRATION_BYTES, len(data), where)
     try:
-        cameras = {_parse_stated(_find_camera(content), where) for content in _load_documents(decode_text(data))}
+        documents = map(_find_camera, _load_documents(decode_text(data)))
+        # Our keys form a document of their own if they follow the last "---".
+        cameras = {_parse_stated(content, where) for content in documents if content.keys() - _ACCURACY_KEYS.keys()}
     except ValueError as error:
         raise _invalid_calibration_error(where, str(error)) from error
     if len(cameras) != 1:
-        raise _invalid_calibration_error(where, "several different cameras" if cameras else "an empty file")
+        raise _invalid_calibration_error(where, "several different cameras" if cameras else "a file without a camera")
     stated = cameras.pop()
     check = check_matrix(stated, where)
     _check_focal_length(check.repaired or stated.sensor, where)
@@ -109,7 +112,7 @@ def parse_stated_camera(data: bytes, where: str = "") -> StatedCamera:
 
 def parse_lens_accuracy(data: bytes, where: str = "") -> dict[str, float]:
     """Those of `readout_s` and the sigmas that a valid calibration file states, as `export --product camera` does."""
-    content = _find_camera(_load_documents(decode_text(data))[0])
+    content = ChainMap(*map(_find_camera, _load_documents(decode_text(data))))
     found = {}
     for key, largest in _ACCURACY_KEYS.items():
         if key in content:
@@ -146,9 +149,11 @@ def parse_kalibr_cameras(data: bytes, where: str = "") -> list[KalibrCamera]:
     """The sections cam0, cam1 and so on; none in another file."""
     limits.check_limit(limits.CALIBRATION_BYTES, len(data), where)
     try:
-        chains = [one for one in _load_documents(decode_text(data))[:1] if isinstance(one, Mapping)]
-        sections = [one for chain in chains for key, one in chain.items() if re.fullmatch(r"cam\d+", str(key))]
-        return [_parse_kalibr_camera(one) for one in sections if isinstance(one, Mapping)]
+        documents = [one for one in _load_documents(decode_text(data)) if isinstance(one, Mapping)]
+        sections = [one for chain in documents[:1] for key, one in chain.items() if re.fullmatch(r"cam\d+", str(key))]
+        # Our keys hold for all cameras if they stand beside the sections.
+        shared = {key: value for one in documents for key, value in one.items() if key in _ACCURACY_KEYS}
+        return [_parse_kalibr_camera({**shared, **one}) for one in sections if isinstance(one, Mapping)]
     except ValueError as error:
         raise _invalid_calibration_error(where, str(error)) from error
 
@@ -241,7 +246,8 @@ def _find_distortion(content: Mapping[str, object], stated: str) -> list[float]:
     for key, value in content.items():
         items = value.get("data") if isinstance(value, Mapping) else value
         has_their_count = isinstance(items, list) and len(items) in {4, 5, 8}
-        if key not in _KEYS and (has_their_count or re.search(r"(?<!un)distor|coef|radial", key.lower())):
+        is_known = key in _KEYS or key in _ACCURACY_KEYS
+        if not is_known and (has_their_count or re.search(r"(?<!un)distor|coef|radial", key.lower())):
             raise ValueError(f"unknown key {key}: remove it, or call it distortion_coefficients")
     return []
 

@@ -1,5 +1,7 @@
 """Intrinsics: calibration files, DewarpData, calibrated focal length, EXIF, and their order."""
 
+import textwrap
+from dataclasses import astuple
 from pathlib import Path
 
 import pytest
@@ -193,3 +195,30 @@ def test_digital_zoom_lengthens(tmp_path: Path) -> None:
 def test_dewarp_data_of_any_text(text: str) -> None:
     found = parse_dewarp_data(text)
     assert found is None or (len(found) == 9 and found[0] > 0)
+
+
+_OWN_KEYS = (
+    "sigma_focal: 0.04\nsigma_aspect: 0.01\nsigma_centre_px: 12\nsigma_distortion_px: 15\n"
+    "readout_s: 0.02\nsigma_readout_s: 0.008\n"
+)
+_TYPED = "width: 480\nheight: 360\nfx: 335\nfy: 335\ncx: 239.5\ncy: 179.5\n"
+_MATRIX = "image_width: 480\nimage_height: 360\ncamera_matrix: [335, 0, 239.5, 0, 335, 179.5, 0, 0, 1]\n"
+_KALIBR = "cam0:\n  rostopic: /left\n  resolution: [480, 360]\n  intrinsics: [335, 335, 239.5, 179.5]\n"
+_LAYOUTS = {
+    "typed": _TYPED + _OWN_KEYS,
+    "with coefficients": _TYPED + "k1: 0\n" + _OWN_KEYS,
+    "matrix": _OWN_KEYS + _MATRIX,
+    "after the last message": f"{_MATRIX}---\n{_MATRIX}---\n{_OWN_KEYS}",
+    "in the last message": f"{_MATRIX}---\n{_MATRIX}{_OWN_KEYS}",
+    "in a section": _KALIBR + textwrap.indent(_OWN_KEYS, "  "),
+    "beside a section": _KALIBR + _OWN_KEYS,
+}
+
+
+@pytest.mark.parametrize("topic", ["", "/left"])
+@pytest.mark.parametrize("layout", _LAYOUTS)
+def test_our_own_keys_count_in_any_layout(tmp_path: Path, layout: str, topic: str) -> None:
+    (tmp_path / "lens.yaml").write_text(_LAYOUTS[layout])
+    found = read_calibration(str(tmp_path / "lens.yaml"), topic)
+    assert astuple(found.sigmas) == (0.04, 0.01, 12.0, 15.0, 0.008)
+    assert (found.camera.fx, found.camera.readout_s) == (335.0, 0.02)

@@ -9,21 +9,25 @@ from pathlib import Path
 
 import numpy as np
 import pyarrow.parquet as pq
+import pycolmap
 import pytest
 from pyproj import Transformer
 from scipy.spatial.transform import Rotation
 
-from epitransfer.pipeline.core.facts import PlacedBy, RunFacts, require
+from epitransfer.pipeline.core.facts import IngestFacts, PlacedBy, RunFacts, require
 from epitransfer.pipeline.core.flight import numpy_columns
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.rotations import rotation_from_vector
 from epitransfer.pipeline.example.flight import Trajectory
 from epitransfer.pipeline.example.site import COMPOUND_CRS, grid_from_enu
+from epitransfer.pipeline.products.exports.colmap_model import colmap_camera
 from epitransfer.pipeline.quality.findings import Doubt
 from epitransfer.pipeline.quality.verdict import judge_run
 from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.flights import BuildOnce, epitransfer
+from tests.support.ingesting import Recorder, ingest
 from tests.support.scenes.marked_survey import ROW, SITE, mark_points, write_gcp_list, write_loose_photos
+from tests.support.scenes.survey_photos import SMALL
 
 POINTS = mark_points()
 TRUE_M = np.array([point.surveyed_m for point in POINTS])
@@ -266,3 +270,51 @@ def test_what_cannot_place_the_photos_is_refused_with_a_hint_that_works(bare: Pa
         assert code in said
         assert f"--set refine.{key}=none" in said
         assert epitransfer("run", "--out", out, "--to", "ingest", "--set", f"refine.{key}=none").returncode == 0
+
+
+def write_model(folder: Path, photos: Path, truth: Trajectory, scale: float) -> Path:
+    """The true lens and poses as a COLMAP model of this scale."""
+    model = pycolmap.Reconstruction()
+    kind, parameters = colmap_camera(SMALL)
+    lens = pycolmap.Camera(model=kind, width=SMALL.width, height=SMALL.height, params=parameters, camera_id=1)
+    model.add_camera_with_trivial_rig(lens)
+    for k, photo in enumerate(sorted(photos.glob("*.JPG"))):
+        cam_from_world = truth.rotation_enu_from_cam[k].T
+        shift = -scale * cam_from_world @ truth.centre_in_enu_m[k]
+        pose = pycolmap.Rigid3d(pycolmap.Rotation3d(cam_from_world), shift)
+        model.add_image_with_trivial_frame(pycolmap.Image(name=photo.name, camera_id=1, image_id=k + 1), pose)
+    model.write_binary(str(folder))
+    return folder
+
+
+def measure_frames(found: Recorder, truth: Trajectory) -> float:
+    """The spread of the frames over the true one."""
+    centres = numpy_columns(found.tables["frames"], ("east_m", "north_m", "up_m"))
+    return float(np.linalg.norm(centres.std(axis=0)) / np.linalg.norm(truth.centre_in_enu_m.std(axis=0)))
+
+
+@pytest.mark.costly
+def test_tags_place_a_colmap_model_and_it_gives_the_lens(survey: tuple[Path, Trajectory], tmp_path: Path) -> None:
+    photos, truth = survey
+    found = ingest(photos, logs=str(write_model(tmp_path, photos, truth, 0.27)))
+    assert found.known["origin"]["latitude_deg"] == pytest.approx(SITE.frame.latitude_deg, abs=0.01)
+    assert measure_frames(found, truth) == pytest.approx(1.0, abs=0.01)
+    (camera,) = found.rows("cameras")
+    assert (camera["source"], camera["fx"]) == ("COLMAP model 1", SMALL.fx)
+    (warning,) = [text for text in found.warnings if str(tmp_path) in text]
+    assert "its poses are not used. The photos get its lens" in warning
+
+
+@pytest.mark.costly
+def test_a_colmap_model_alone_has_no_unit_until_it_states_one(
+    bare: Path, survey: tuple[Path, Trajectory], tmp_path: Path
+) -> None:
+    truth = survey[1]
+    model = write_model(tmp_path, bare, truth, 1.0)
+    found = ingest(bare, logs=str(model))
+    assert not IngestFacts.of(found.known).has_unit
+    (hint,) = [text for text in found.warnings if "georeference.json" in text]
+    (model / "georeference.json").write_text(hint[hint.index("{") : hint.index("}") + 1])
+    found = ingest(bare, logs=str(model))
+    assert IngestFacts.of(found.known).has_unit
+    assert measure_frames(found, truth) == pytest.approx(1.0, abs=1e-6)

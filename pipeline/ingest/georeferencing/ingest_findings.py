@@ -104,7 +104,8 @@ def _log_problems(placed: GeoreferencedPhotos, logs: Sequence[LogStreams]) -> It
     for streams in logs:
         losses = streams.log.possible_losses if placed.unplaced else streams.log.losses
         yield from (f"{streams.log.name}: {text}" for text in losses)
-        if streams.log.name not in placed.used and (streams.track or streams.log.name not in with_images):
+        needs_no_track = streams.log.lacks_unit or streams.log.name in with_images
+        if streams.log.name not in placed.used and (streams.track or not needs_no_track):
             why = ": ".join(filter(None, ["no photo got a pose from it", placed.refusals.get(streams.log.name)]))
             if any(one.place and one.source == streams.log.name for some in placed.offers.values() for one in some):
                 why = "other sources are more accurate"

@@ -243,6 +243,7 @@ class FlightLog:
     is_cut: bool = False  # The file ends in the middle of a record, as it does if the battery is pulled
     is_copy: bool = False  # The camera has copied its poses from the autopilot, a little late
     repeats_tags: bool = False  # The drone writes the same poses into its photos, and knows their times better
+    lacks_unit: bool = False  # Its poses have an arbitrary scale and are left out; `losses` says so
     recordings: tuple[tuple[int, int], ...] = ()  # First and last log time of each video
 
     @property

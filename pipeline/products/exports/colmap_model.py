@@ -31,7 +31,7 @@ from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinate
 from epitransfer.pipeline.core.points.selection import WORST_QUALITY, empty_area_error
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.inputs.images.image_files import RUN_IMAGES
-from epitransfer.pipeline.inputs.readers.logs.colmap import HALF_PIXEL, MODEL_NAMES
+from epitransfer.pipeline.inputs.readers.logs.colmap import GEOREFERENCE, HALF_PIXEL, MODEL_NAMES
 from epitransfer.pipeline.products.exports.files import Provenance, new_folder
 from epitransfer.pipeline.quality.verdict import Judgement, verdict_fields
 
@@ -99,7 +99,7 @@ def write_colmap_model(
         for name, records in _pack_model(tables["frames"], flight.cameras, poses, tracks).items():
             (temporary / f"{name}.bin").write_bytes(b"".join([struct.pack("<Q", len(records)), *records]))
         if mapped is not None:
-            (temporary / "georeference.json").write_text(json.dumps(describe_georeference(mapped), indent=1) + "\n")
+            (temporary / GEOREFERENCE).write_text(json.dumps(describe_georeference(mapped), indent=1) + "\n")
         if verdict:
             (temporary / "verdict.json").write_text(json.dumps(verdict_fields(verdict), indent=1) + "\n")
     return len(poses), len(np.unique(tracks.point))

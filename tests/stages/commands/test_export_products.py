@@ -17,6 +17,7 @@ from scipy.spatial.transform import Rotation
 from epitransfer.pipeline.core.files.tables import read_table
 from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.points.geoparquet import PointDataset, coordinates
+from epitransfer.pipeline.inputs.readers.log_formats import read_log
 from epitransfer.pipeline.products.rasters.ground_view import shows_ground
 from tests.support.flights import copied, epitransfer, read_near_points
 
@@ -82,6 +83,8 @@ def test_model_and_surface_in_the_next_zone(small_run: Path, tmp_path: Path) -> 
     assert 0.005 < model.compute_mean_reprojection_error() < 0.3
     assert model.compute_mean_track_length() > 2.5
     assert 0.98 * len(z) < model.num_points3D() <= len(z)
+    # The model states its metres, so it is read back with its poses.
+    assert len(read_log(str(tmp_path / "m.colmap")).poses[0].image_names) == model.num_images()
     matrix = np.array(json.loads((tmp_path / "m.colmap" / "georeference.json").read_text())["crs_from_model"])
     placed = np.array([[*point.xyz, 1.0] for point in model.points3D.values()]) @ matrix[:3].T
     assert KDTree(expected).query(placed)[0].max() < 0.005

@@ -1,11 +1,14 @@
 """Reads COLMAP models, binary or text.
 
+A model has any scale, position and rotation. So its poses are only offered if its `georeference.json` states metres.
+
 `pycolmap.Reconstruction` is not used, because it never returns from a file that was cut off.
 """
 
 from __future__ import annotations
 
 import io
+import json
 import math
 import struct
 from collections import Counter
@@ -20,7 +23,7 @@ from epitransfer.pipeline.core.files.text_encodings import decode_text, find_enc
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.rotations import rotation_from_quaternion
-from epitransfer.pipeline.inputs.readers.files import open_source
+from epitransfer.pipeline.inputs.readers.files import open_source, read_source
 from epitransfer.pipeline.inputs.readers.flight_log import (
     NOT_UNIT,
     FlightLog,
@@ -55,6 +58,9 @@ _CAMERA = struct.Struct("<IiQQ")
 _IMAGE = struct.Struct("<I7dI")
 _POINT2D_BYTES = 24
 _LONGEST_NAME = 4096
+# Our export writes this file into a model. Its `axes` begin with the unit.
+GEOREFERENCE = "georeference.json"
+_GEOREFERENCE_BYTES = 1 << 20
 
 
 def is_format(head: bytes, name: str) -> bool:
@@ -63,7 +69,9 @@ def is_format(head: bytes, name: str) -> bool:
 
 
 def read(location: str) -> FlightLog:
-    """Reads the poses and cameras of a COLMAP model; `metadata["camera_of_image"]` assigns a camera to each image.
+    """Reads the cameras of a COLMAP model, and its poses if they are in metres.
+
+    `metadata["camera_of_image"]` assigns a camera to each image.
 
     Source: COLMAP documentation, "Output Format" and "Camera Models" (src/colmap/sensor/models.h).
     """
@@ -80,15 +88,41 @@ def read(location: str) -> FlightLog:
         Path(location).name, np.zeros(len(images), np.int64), centre, q_cam_from_world * (1.0, -1.0, -1.0, -1.0),
         parent="world", child="camera", subject="camera", axes="rdf", image_names=tuple(names),
     )  # fmt: skip
+    is_metric = _states_metres(location)
+    if not is_metric:
+        losses.append(_describe_model_without_unit(len(cameras)))
     return FlightLog(
         location=location,
         format_name="COLMAP model",
         counts={"images": len(images), "cameras": len(cameras)},
         time_base=TimeBase("boot", problem="COLMAP models have no times"),
-        poses=(poses,),
+        poses=(poses,) if is_metric else (),
         cameras=tuple(LoggedCamera(str(number), "", camera) for number, camera in cameras.items()),
         losses=tuple(losses),
         metadata={"camera_of_image": {name: str(camera) for name, camera in camera_of.items() if camera in cameras}},
+        lacks_unit=not is_metric,
+    )
+
+
+def _states_metres(folder: str) -> bool:
+    """Whether the georeference of a model gives it that unit. One that is damaged, or of another program, does not."""
+    file = Path(folder) / GEOREFERENCE
+    if not file.is_file():
+        return False
+    try:
+        content = json.loads(decode_text(read_source(str(file), _GEOREFERENCE_BYTES)))
+    except (ValueError, RecursionError):
+        return False
+    return isinstance(content, dict) and str(content.get("axes")).startswith(("metres", "meters"))
+
+
+def _describe_model_without_unit(n_cameras: int) -> str:
+    lens = "The photos get its lens, unless ingest.camera gives one"
+    if n_cameras != 1:
+        lens = f"It gives no lens either, because it has {n_cameras} cameras instead of one"
+    return (
+        f"the COLMAP model has no unit, so its poses are not used. {lens}. If the model is in metres, write "
+        f'{{"axes": "metres"}} into a file {GEOREFERENCE} in its folder'
     )
 
 

@@ -58,6 +58,11 @@ def model(
 def written(folder: Path, made: pycolmap.Reconstruction, *, text: bool = False) -> Path:
     folder.mkdir(parents=True, exist_ok=True)
     (made.write_text if text else made.write_binary)(str(folder))
+    return in_metres(folder)
+
+
+def in_metres(folder: Path) -> Path:
+    (folder / "georeference.json").write_text('{"axes": "metres"}')
     return folder
 
 
@@ -114,6 +119,26 @@ def test_poses_are_of_the_images(tmp_path: Path) -> None:
     assert "no times" in log.time_base.problem
 
 
+@pytest.mark.parametrize(
+    "georeference", [None, "", "[1]", '{"crs": 1}', '{"axes": "the local world of the run, without a unit"}']
+)
+def test_a_model_without_a_unit_gives_only_its_lens(tmp_path: Path, georeference: str | None) -> None:
+    file = written(tmp_path, model()) / "georeference.json"
+    file.unlink()
+    if georeference is not None:
+        file.write_text(georeference)
+    log = read_checked(tmp_path)
+    assert log.poses == ()
+    assert [one.camera.fy for one in log.cameras] == [705.0]
+    assert "its poses are not used. The photos get its lens" in log.losses[0]
+
+
+def test_a_model_without_a_unit_says_that_several_lenses_are_not_used(tmp_path: Path) -> None:
+    (tmp_path / "cameras.txt").write_text("1 PINHOLE 800 600 700 705 400 300\n2 PINHOLE 800 600 710 715 400 300\n")
+    (tmp_path / "images.txt").write_text("1 1 0 0 0 1 0 0 1 a.jpg\n\n2 1 0 0 0 2 0 0 2 b.jpg\n\n")
+    assert "no lens either, because it has 2 cameras" in read_checked(tmp_path).losses[0]
+
+
 def test_the_format_is_a_folder_with_both_files(tmp_path: Path) -> None:
     folder = written(tmp_path / "m", model())
     assert is_format(b"", str(folder))
@@ -130,7 +155,7 @@ def test_text_with_and_without_points(tmp_path: Path) -> None:
     lines = [f"{n} 1 0 0 0 {n} 0 0 1 {name}" for n, name in enumerate(NAMES, 1)]
     for between in ("\n\n", "\n", "\n10.5 20.5 -1 30 40 7\n", "\r\n\r\n"):
         (tmp_path / "images.txt").write_bytes(("# i\n" + between.join(lines) + between).encode())
-        (poses,) = read_checked(tmp_path).poses
+        (poses,) = read_checked(in_metres(tmp_path)).poses
         assert poses.image_names == tuple(sorted(NAMES))
         assert poses.position_m[poses.image_names.index(NAMES[1])].tolist() == [-2.0, 0.0, 0.0]
 
@@ -139,7 +164,7 @@ def test_a_long_line_of_points_is_one_line(tmp_path: Path) -> None:
     (tmp_path / "cameras.txt").write_text("1 PINHOLE 800 600 700 705 400 300\n")
     long = " ".join(["123.456 234.567 -1"] * 20_000)
     (tmp_path / "images.txt").write_text(f"1 1 0 0 0 1 0 0 1 a.jpg\n{long}\n2 1 0 0 0 2 0 0 1 b.jpg\n{long}\n")
-    log = read_checked(tmp_path)
+    log = read_checked(in_metres(tmp_path))
     assert log.poses[0].image_names == ("a.jpg", "b.jpg")
     assert log.losses == ()
 
@@ -161,7 +186,7 @@ def test_an_image_comes_once(tmp_path: Path) -> None:
 def test_an_unknown_camera_is_told_and_the_pose_kept(tmp_path: Path) -> None:
     (tmp_path / "cameras.txt").write_text("1 PINHOLE 800 600 700 705 400 300\n")
     (tmp_path / "images.txt").write_text("1 1 0 0 0 1 0 0 1 a.jpg\n\n2 1 0 0 0 2 0 0 5 b.jpg\n\n")
-    log = read_checked(tmp_path)
+    log = read_checked(in_metres(tmp_path))
     assert log.poses[0].image_names == ("a.jpg", "b.jpg")
     assert log.metadata["camera_of_image"] == {"a.jpg": "1"}
     assert log.losses == ("1 images have a camera that is not in the model: b.jpg",)
@@ -274,7 +299,7 @@ def test_a_run_is_exported_as_colmap_sees_it(tmp_path: Path, refined: bool) -> N
         points = in_front(image)
         here = camera.project((points - centre) @ rotation)
         assert np.array([image.project_point(point) for point in points]) == pytest.approx(here + 0.5, abs=1e-9)
-    log = read_checked(tmp_path / "out.colmap")
+    log = read_checked(in_metres(tmp_path / "out.colmap"))
     assert log.losses == ()
     for name, (rotation, centre, camera) in expected.items():
         points = in_front(seen.find_image_with_name(name))

@@ -57,6 +57,7 @@ def test_encodings_and_line_ends(tmp_path: Path, encoding: str, end: str) -> Non
     assert log.positions[0].image_names[0] == "é1"
     (tmp_path / "cameras.txt").write_bytes(f"# Cameras{end}1 PINHOLE 640 480 500 500 320 240{end}".encode(encoding))
     (tmp_path / "images.txt").write_bytes(f"# Images{end}1 1 0 0 0 1 2 3 1 a\\é.jpg{end}{end}".encode(encoding))
+    (tmp_path / "georeference.json").write_bytes(f'{{"axes": "metres"}}{end}'.encode(encoding))
     model = read_log(str(tmp_path))
     assert (model.poses[0].image_names, model.losses) == (("a/é.jpg",), ())
 

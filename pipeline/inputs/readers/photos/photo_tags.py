@@ -60,6 +60,7 @@ class Exif:
     iso: float | None = None
     black_levels: tuple[float, ...] = ()  # DNG's BlackLevel, as multispectral cameras write it
     serial: str = ""  # Of the camera body
+    is_zoom_measured: bool = False  # Whether only the pixels show `digital_zoom`, so that no other tag includes it
 
 
 def read_exif(data: bytes, *, maker_notes: bool = True, packets: Sequence[Xmp] = ()) -> Exif:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from epitransfer.pipeline.inputs.readers.files import is_url, name_sidecars, read_source
-from epitransfer.pipeline.inputs.readers.photos import makers
+from epitransfer.pipeline.inputs.readers.photos import flir_records, makers
 from epitransfer.pipeline.inputs.readers.photos.image_decoding import image_format, open_image
 from epitransfer.pipeline.inputs.readers.photos.photo_tags import (
     MOST_XMP_BYTES,
@@ -51,6 +52,9 @@ def collect_tags(data: bytes, packet: bytes, notes: list[str], location: str = "
     for name, outer in sidecars.items():
         if what := _name_difference(read_exif(b"", packets=(outer,)), exif):
             notes.append(f"the {what} in {name} is not used, because the photo has another one")
+    if exif.digital_zoom == 1.0 and (zoom := flir_records.measure_zoom(data)) > 1.0:
+        notes.append(f"the picture has a digital zoom of {zoom:g}, which no tag states: its thermal counts show it")
+        exif = replace(exif, digital_zoom=zoom, is_zoom_measured=True)
     return exif, xmp
 
 

@@ -9,17 +9,15 @@ import re
 import struct
 from dataclasses import dataclass, replace
 
-import cv2
 import numpy as np
 
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats
-from epitransfer.pipeline.core.limits import THERMAL_PIXELS, THERMAL_RECORDS, check_limit
-from epitransfer.pipeline.inputs.readers.photos import makers
+from epitransfer.pipeline.core.limits import THERMAL_PIXELS, check_limit
+from epitransfer.pipeline.inputs.readers.photos import flir_records, makers
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import UnusablePhotoError
 from epitransfer.pipeline.inputs.readers.photos.image_decoding import (
     convert_image_errors,
     decode_bands,
-    decode_stored_values,
     image_format,
     open_image,
 )
@@ -28,7 +26,6 @@ from epitransfer.pipeline.inputs.readers.photos.radiometry import read_tags
 
 ZERO_C_K = 273.15
 
-_FLIR_PREFIX, _FLIR_COUNTS, _FLIR_CAMERA = b"FLIR\0", 0x01, 0x20
 _DJI_COUNTS_PER_K, _DJI_FULL_TRANSMISSION = 64.0, 16384.0
 # The only model with the open format that does not name it: by the length of its settings.
 _DJI_UNNAMED_BYTES = 224
@@ -100,9 +97,7 @@ def read_thermal_image(data: bytes, where: str, scale: tuple[float, float] | Non
         return _read_values(data, exif, xmp, scale)
     if (found := _read_jpeg(data, where)) is None:
         return None
-    # A digital zoom enlarges the picture, but not the counts.
-    top, left = (int(0.5 * (side - 2) * (1.0 - 1.0 / exif.digital_zoom) + 0.5) for side in found.values.shape)
-    return replace(found, values=found.values[top : -top or None, left : -left or None])
+    return replace(found, values=flir_records.crop_to_zoom(found.values, exif.digital_zoom))
 
 
 def _read_values(data: bytes, exif: Exif, xmp: Xmp, scale: tuple[float, float] | None) -> ThermalImage | None:
@@ -141,12 +136,12 @@ def _read_jpeg(data: bytes, where: str) -> ThermalImage | None:
     with convert_image_errors(), open_image(data) as image:
         size, segments = image.size, getattr(image, "applist", [])
 
-    def join(marker: str, prefix: bytes = b"", skip: int = 0) -> bytes:
-        return b"".join(part[skip:] for name, part in segments if name == marker and part.startswith(prefix))
+    def join(marker: str) -> bytes:
+        return b"".join(part for name, part in segments if name == marker)
 
     try:
-        if flir := join("APP1", _FLIR_PREFIX, 8):
-            return _read_flir(flir, where)
+        if records := flir_records.read_records(data, where):
+            return _read_flir(records, where)
         return _read_dji(join("APP3"), join("APP4"), join("APP5"), size, where)
     except UnusablePhotoError:
         raise
@@ -154,19 +149,13 @@ def _read_jpeg(data: bytes, where: str) -> ThermalImage | None:
         raise UnusablePhotoError(f"its thermal data are damaged or truncated ({error})") from error
 
 
-def _read_flir(data: bytes, where: str) -> ThermalImage | None:
-    # The version, 100 to 199, shows the byte order of the directory. Each record begins with a 2 in its own order.
-    order = ">" if 100 <= struct.unpack_from(">I", data, 20)[0] < 200 else "<"
-    start, count = struct.unpack_from(f"{order}II", data, 24)
-    check_limit(THERMAL_RECORDS, count, where)
-    entries = (struct.unpack_from(f"{order}H10xII", data, start + 32 * k) for k in range(count))
-    places = {kind: slice(at, at + length) for kind, at, length in entries}
-    if _FLIR_COUNTS not in places or _FLIR_CAMERA not in places:
+def _read_flir(records: dict[int, bytes], where: str) -> ThermalImage | None:
+    if flir_records.COUNTS not in records or flir_records.CAMERA not in records:
         return None
-    camera = data[places[_FLIR_CAMERA]]
+    camera = records[flir_records.CAMERA]
 
     def numbers(kinds: str, at: int) -> tuple[float, ...]:
-        return struct.unpack_from(_byte_order(camera) + kinds, camera, at)
+        return struct.unpack_from(flir_records.find_byte_order(camera) + kinds, camera, at)
 
     emissivity, distance_m, reflected_k, air_k, window_k, window, humidity = numbers("6f4xf", 0x20)
     (r1, b, f), (o, r2), (alpha1, alpha2, beta1, beta2, x) = (
@@ -178,28 +167,10 @@ def _read_flir(data: bytes, where: str) -> ThermalImage | None:
     percent = humidity if humidity > 2.0 else 100.0 * humidity
     return ThermalImage(
         "FLIR's counts",
-        _read_flir_counts(data[places[_FLIR_COUNTS]], where),
+        flir_records.read_counts(records[flir_records.COUNTS], where),
         Conditions(emissivity, reflected_k - ZERO_C_K, air_k - ZERO_C_K, distance_m, percent),
         FlirConstants((r1, r2, b, f, o), (alpha1, alpha2, beta1, beta2, x), window, window_k),
     )
-
-
-def _byte_order(record: bytes) -> str:
-    return "<" if record[0] else ">"
-
-
-def _read_flir_counts(record: bytes, where: str) -> AnyArray:
-    order, pixels = _byte_order(record), record[32:]
-    is_png = pixels.startswith(b"\x89PNG")
-    width, height = struct.unpack_from(">II", pixels, 16) if is_png else struct.unpack_from(f"{order}HH", record, 2)
-    check_limit(THERMAL_PIXELS, width * height, where)
-    if min(width, height) < 2:
-        raise ValueError(f"{width} x {height} counts")
-    if not is_png:
-        return np.frombuffer(pixels, f"{order}u2", width * height).reshape(height, width)
-    counts = decode_stored_values(pixels, cv2.IMREAD_ANYDEPTH)
-    # Most cameras swap the bytes, against the standard of PNG. In the wrong order, neighbours differ far more.
-    return min(counts.byteswap(), counts, key=lambda one: np.abs(np.diff(one.astype(np.int32))).sum())
 
 
 def _read_dji(counts: bytes, settings: bytes, table: bytes, size: tuple[int, int], where: str) -> ThermalImage | None:

@@ -3,7 +3,7 @@
 A focal length outside 7 to 350 mm (35 mm equivalent) counts as missing. That of the camera model replaces it, or else
 a guess of 0.8 times the long side. One that only a single tag gives is doubtful, with a sigma of 20 %, if it is below
 12 mm or its sensor does not fit the shape of the photo. A photo with another shape than its size tags counts as a
-central crop. Each calibration passes `calibration_checks` before it is used.
+central crop, unless its tags state the crop. Each calibration passes `calibration_checks` before it is used.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from epitransfer.pipeline.inputs.readers.photos.calibration_files import (
     parse_lens_accuracy,
     parse_stated_camera,
 )
-from epitransfer.pipeline.inputs.readers.photos.dji_tags import UnusablePhotoError, find_rotating_viewer
+from epitransfer.pipeline.inputs.readers.photos.dji_tags import UnusablePhotoError, find_rotating_viewer, read_crop
 from epitransfer.pipeline.inputs.readers.photos.photo_tags import Exif, Xmp, parse_numbers, xmp_number
 
 # Equivalent focal lengths refer to the diagonal of the 36 x 24 mm frame (CIPA DC-008, FocalLengthIn35mmFilm).
@@ -56,6 +56,10 @@ _SAME_ASPECT = 0.02
 # Pixels are square: the two resolutions of the focal plane differ by at most this share, which allows rough tags.
 _UNEQUAL_RESOLUTIONS = 0.05
 _SIGMA_READOUT_S, _SIGMA_UNKNOWN_READOUT_S = 0.005, 0.02
+# A longer readout time in the tags is damage.
+_LONGEST_READOUT_MS = 1000.0
+# The aspect ratios of the photos that cameras store.
+_PHOTO_ASPECTS = (4 / 3, 3 / 2, 16 / 9)
 # Wider images are crops of a 4:3 or 3:2 sensor, but the equivalent focal length refers to the whole sensor.
 _CROPPED_ASPECT = 1.6
 _DEWARPED = ", lens already corrected (DewarpFlag 1)"
@@ -128,6 +132,8 @@ def camera_from_tags(
     The distortion in DewarpData is always applied: on a real Phantom 4 Multispectral strip, the epipolar residual is
     0.83 px with it and 1.88 px without. An uncorrected yaw error of 1.6 deg hides this.
     """
+    if given is None and (cropped := _from_stated_crop(exif, xmp, width, height)):
+        return cropped
     # The long side of a sensor is its width, unless the user's calibration says otherwise.
     turned = (height > width) != (given is not None and given.camera.height > given.camera.width)
     size = (height, width) if turned else (width, height)
@@ -147,6 +153,23 @@ def camera_from_tags(
     if find_rotating_viewer(exif, xmp):
         found = replace(_allow_any_turn(found, width, height), states_readout=False)
     return _with_readout(found, exif, xmp)
+
+
+def _from_stated_crop(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
+    """The camera of a photo whose tags state its crop; None without one, or if it was turned or cropped again."""
+    if not (edges := read_crop(xmp)):
+        return None
+    left, top, right, bottom = edges
+    size = round(width / (right - left)), round(height / (bottom - top))
+    if all(abs(size[0] / size[1] / aspect - 1.0) > _SAME_ASPECT for aspect in _PHOTO_ASPECTS):
+        return None
+    # The size tags are those of the original, or those of the export.
+    tagged = size if exif.pixel_size == (width, height) else exif.pixel_size
+    whole = camera_from_tags(replace(exif, pixel_size=tagged), replace(xmp, standard={}), *size)
+    old = whole.camera
+    cx, cy = old.cx - left * old.width, old.cy - top * old.height
+    camera = replace(old, width=width, height=height, cx=cx, cy=cy, readout_s=(bottom - top) * old.readout_s)
+    return replace(whole, camera=camera, source=f"{whole.source}, cropped as tagged")
 
 
 def _check_given(given: CameraCalibration, image_size: tuple[int, int]) -> CameraCalibration:
@@ -306,6 +329,8 @@ def _find_readout(exif: Exif, xmp: Xmp, width: int, height: int) -> tuple[float,
     sensor, shutter = makers.find_sensor(exif, width, height), xmp.tags.get("ShutterType", "").lower()
     if shutter == "mechanical" or sensor.always_global:
         return 0.0, 0.0
+    if 0.0 < (tagged_ms := _read_tagged_readout(exif, xmp, width, height)) < _LONGEST_READOUT_MS:
+        return tagged_ms, _SIGMA_READOUT_S
     if sensor.global_shutter and shutter != "electronic":
         return 0.0, _SIGMA_UNKNOWN_READOUT_S
     if not isinstance(modes := sensor.readout_ms, Mapping):
@@ -316,6 +341,15 @@ def _find_readout(exif: Exif, xmp: Xmp, width: int, height: int) -> tuple[float,
     sizes = [size for size in sizes if size[0] >= width] or sizes[-1:]
     is_certain = len(sizes) == 1 or sizes[0][0] == width
     return modes[sizes[0]], _SIGMA_READOUT_S if is_certain else _SIGMA_UNKNOWN_READOUT_S
+
+
+def _read_tagged_readout(exif: Exif, xmp: Xmp, width: int, height: int) -> float:
+    """The readout time by Camera:LineReadoutTime, which has ns for each row of the sensor, in ms; 0 without it."""
+    row_ns = xmp_number(xmp, "Camera:LineReadoutTime") or 0.0
+    centre = _tagged_centre(exif, xmp, width)
+    # An editor may have changed the size tags. The principal point then still shows half the rows of the sensor.
+    rows = 2.0 * centre[1] if centre and _is_resized(centre, width, height) else height
+    return 1e-6 * row_ns * rows
 
 
 def parse_dewarp_data(text: str) -> tuple[float, ...] | None:
@@ -519,7 +553,9 @@ def _from_exif(exif: Exif, width: int, height: int) -> CameraCalibration:
         shares = (DOUBTFUL_FOCAL_SIGMA, *shares[1:])
     if zoom > 1.0 and _is_possible_focal(focal * zoom, width):
         focal, source = focal * zoom, f"{source}, digital zoom {zoom:g}"
-        if not by_sensor:
+        # A zoom enlarges the middle of the image, and distortion grows with the cube of the radius.
+        shares = (*shares[:3], shares[3] / zoom**2)
+        if not by_sensor and not exif.is_zoom_measured:
             shares = (max(shares[0], 1.0 - 1.0 / zoom), *shares[1:])
     camera = _centred_camera(width, height, focal)
     return CameraCalibration(camera, source, _lens_sigmas(camera, shares), note, bool(by_sensor or by_tag or by_plane))

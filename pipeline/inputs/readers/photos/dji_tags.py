@@ -21,6 +21,7 @@ from epitransfer.pipeline.inputs.readers.photos import makers
 from epitransfer.pipeline.inputs.readers.photos.photo_tags import (
     Exif,
     Xmp,
+    parse_numbers,
     plausible_date,
     positive_or_none,
     xmp_number,
@@ -41,6 +42,11 @@ _LONGITUDE = ("GpsLongitude", "GpsLongtitude", "Longitude", "Longtitude")
 _ATTITUDE_SIGMAS = ("Camera:IMUYawAccuracy", "Camera:IMUPitchAccuracy", "Camera:IMURollAccuracy")
 # Largest relative difference between the aspect ratios of a photo and its original.
 _SAME_SHAPE = 0.05
+# A higher speed in the tags is a placeholder.
+_FASTEST_M_S = 100.0
+_CROP_EDGES = ("Left", "Top", "Right", "Bottom")
+# A crop that keeps a smaller share of a side is a damaged tag.
+_LEAST_CROP = 0.01
 # The only edit in these viewers is rotation, after which the pixels no longer match the gimbal attitude.
 _ROTATING_VIEWERS = ("windows photo viewer", "windows photo gallery", "windows picture and fax viewer")
 
@@ -284,8 +290,11 @@ def read_aircraft_yaw(exif: Exif, xmp: Xmp) -> float | None:
     return exif.aircraft_attitude_deg[0] if found is None and exif.aircraft_attitude_deg is not None else found
 
 
-def read_velocity(xmp: Xmp) -> tuple[float, float, float] | None:
+def read_velocity(exif: Exif, xmp: Xmp) -> tuple[float, float, float] | None:
     """The drone's velocity east, north and up, m/s."""
+    if makers.find_dialect(exif).has_enu_velocity:
+        enu = parse_numbers(xmp.tags.get("Camera:IMULinearVelocity", ""))
+        return (enu[0], enu[1], enu[2]) if len(enu) == 3 and math.hypot(*enu) < _FASTEST_M_S else None
     found = next(filter(None, (_triple(xmp, names) for names in makers.VELOCITY_TAGS)), None)
     return None if found is None else (found[1], found[0], -found[2])
 
@@ -294,6 +303,19 @@ def find_rotating_viewer(exif: Exif, xmp: Xmp) -> str:
     """The program that saved the photo, if all it can do is rotate; or an empty string."""
     tools = (xmp.creator_tool, exif.software)
     return next((tool for tool in tools if any(viewer in tool.lower() for viewer in _ROTATING_VIEWERS)), "")
+
+
+def read_crop(xmp: Xmp) -> tuple[float, ...]:
+    """Left, top, right and bottom of an upright crop by Adobe Lightroom, as shares of the original; or empty."""
+    # Until an export has applied them, the settings do not change the pixels.
+    if not all(xmp.standard.get(name, "").lower() == "true" for name in ("crs:HasCrop", "crs:AlreadyApplied")):
+        return ()
+    edges = parse_numbers(" ".join(xmp.standard.get(f"crs:Crop{edge}", "") for edge in _CROP_EDGES))
+    if len(edges) != len(_CROP_EDGES) or any(parse_numbers(xmp.standard.get("crs:CropAngle", ""))):
+        return ()
+    left, top, right, bottom = edges
+    is_inside = min(edges) >= 0.0 and max(edges) <= 1.0
+    return edges if is_inside and min(right - left, bottom - top) >= _LEAST_CROP else ()
 
 
 def find_pixel_edit(exif: Exif, xmp: Xmp, width: int, height: int) -> str:

@@ -41,6 +41,9 @@ class TagDialect:
     horizon_below_deg: float = -360.0
     height_datum: str = ""  # Of the altitude, if no tag names it
     names_datum: bool = True  # Whether Camera:VertCS is right without RTK
+    has_enu_velocity: bool = (
+        False  # Whether Camera:IMULinearVelocity is east, north, up; senseFly has a placeholder there
+    )
 
 
 # By a pattern of "make model"; the first match counts. Some Autel cameras give their make as "Camera".
@@ -50,6 +53,7 @@ _DIALECTS = {
     r"^autel|^camera x[lt]\d{3}": TagDialect(has_gimbal=True, horizon_below_deg=-5.0, names_datum=False),
     r"^parrot anafi.?ai": TagDialect(has_gimbal=True, height_datum=ELLIPSOIDAL),
     r"^parrot anafi.?(4k|thermal|usa)?$": TagDialect(has_gimbal=True, height_datum="egm96"),
+    r"^parrot sequoia$": TagDialect(has_enu_velocity=True),
     r"^sensefly": TagDialect(roll_sign=-1.0),
 }
 
@@ -61,6 +65,14 @@ def find_dialect(exif: Exif) -> TagDialect:
 
 
 # --- sensors
+
+
+@dataclass(frozen=True, slots=True)
+class Gyro:
+    """How the samples in Camera:IMUAngularVelocity relate to the image."""
+
+    cam_from_gyro: tuple[tuple[float, float, float], ...]  # The camera's axes are right, down, forward
+    delay_s: float  # The first row is exposed this long after the first sample, beyond Camera:IMUTimeOffset
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +88,7 @@ class Sensor:
     always_global: bool = False  # A mechanical shutter can be switched off, and short exposures do without it
     lens_mm: float | None = None  # Focal length of its one lens, for photos whose tags have lost it
     has_variants: bool = False  # The model is sold with several sensors, so a size in the tags comes first
+    gyro: Gyro | None = None
 
 
 # By EXIF model. Widths are from data sheets; "effective" ones from a calibration; those of the Mavic 3T and of Autel
@@ -118,6 +131,8 @@ _SENSORS = {
     "XL724": Sensor(None, 29),  # EVO Nano+
     # Parrot, Yuneec, GoPro
     "ANAFI": Sensor(None, 39),
+    # The colour camera. Axes and delay give the least epipolar residual on one real flight, with firmware 1.3.2.
+    "SEQUOIA": Sensor(gyro=Gyro(((0.0, 1.0, 0.0), (-1.0, 0.0, 0.0), (0.0, 0.0, 1.0)), delay_s=0.042)),
     "E90": Sensor(None, 44),
     "HERO4 BLACK": Sensor(None, 30),
     "HERO8 BLACK": Sensor(None, 17),

@@ -297,7 +297,7 @@ def _interpret_tags(
         capture_id=next(filter(None, map(xmp.tags.get, makers.CAPTURE_TAGS)), ""),
         relative_m=xmp_number(xmp, *makers.ABOVE_TAKEOFF_TAGS),
         aircraft_yaw_deg=dji_tags.read_aircraft_yaw(exif, xmp),
-        velocity_m_s=dji_tags.read_velocity(xmp),
+        velocity_m_s=dji_tags.read_velocity(exif, xmp),
         position_accuracy=accuracy,
         camera=camera,
         image_problem="; ".join(unusable),

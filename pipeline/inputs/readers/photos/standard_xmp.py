@@ -18,6 +18,7 @@ NAMESPACES = {
     "http://ns.adobe.com/tiff/1.0/": "tiff:",
     "http://ns.adobe.com/xap/1.0/": "xmp:",
     "http://ns.adobe.com/photoshop/1.0/": "photoshop:",
+    "http://ns.adobe.com/camera-raw-settings/1.0/": "crs:",
 }
 BELOW_ZERO = (1.0, 3.0)
 """The values of GPSAltitudeRef for a negative altitude. Exif 3.0 has added the second."""

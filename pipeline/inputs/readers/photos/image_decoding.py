@@ -1,4 +1,7 @@
-"""Decodes JPEG, PNG and TIFF files, and encodes PNG."""
+"""Decodes JPEG, PNG and TIFF files, and encodes PNG.
+
+A JPEG with the samples of a gyroscope is decoded as a steady camera would have seen it; see `gyro_correction`.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +20,7 @@ from PIL import Image, TiffImagePlugin, UnidentifiedImageError
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Bytes
 from epitransfer.pipeline.core.library_warnings import ignore_warnings
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import UnusablePhotoError
+from epitransfer.pipeline.inputs.readers.photos.gyro_correction import correct_rows, read_gyro_track
 
 # Pillow warns of unusual tags and of large images. Real problems are exceptions.
 warnings.filterwarnings("ignore", module=r"PIL\.")
@@ -270,7 +274,9 @@ def decode_reduced(data: bytes, least_px: int) -> Bytes:
             # OpenCV gives no reason; Pillow may.
             image.load()
             raise UnusablePhotoError(_UNDECODED)
-    return halve_to(np.asarray(pixels, np.uint8), least_px)
+    pixels = halve_to(np.asarray(pixels, np.uint8), least_px)
+    track = read_gyro_track(data, width, height)
+    return correct_rows(pixels, track) if track else pixels
 
 
 def halve_to(image: Bytes, least_px: int) -> Bytes:
@@ -290,7 +296,8 @@ def decode_stored_values(data: bytes, flags: int) -> AnyArray:
         values = cv2.imdecode(np.frombuffer(data, np.uint8), flags | cv2.IMREAD_IGNORE_ORIENTATION)
     if values is None or sorted(values.shape[:2]) != sorted(size):
         raise UnusablePhotoError(_UNDECODED)
-    return values
+    track = read_gyro_track(data, *size)
+    return correct_rows(values, track) if track else values
 
 
 def _scale_to_8_bits(values: AnyArray) -> Bytes:

@@ -27,6 +27,7 @@ from epitransfer.pipeline.inputs.readers.flight_log import UNIX_EPOCH
 from epitransfer.pipeline.inputs.readers.photos import dji_tags, makers
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration, camera_from_tags
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import UnusablePhotoError
+from epitransfer.pipeline.inputs.readers.photos.gyro_correction import read_gyro_track
 from epitransfer.pipeline.inputs.readers.photos.image_decoding import (
     convert_image_errors,
     decode_image,
@@ -52,6 +53,10 @@ _SAME_FOCAL, _SAME_CENTRE_PX, _SAME_COEFFICIENT = 0.01, 0.5, 1e-4
 # Seconds since 1970 with decimals, or in ms, us or ns. Smaller numbers, before 2008, are running numbers.
 _UNIX_TIME = re.compile(r"(?<![0-9])(1[2-9][0-9]{8})(?:\.([0-9]{1,9})|((?:[0-9]{3}){1,3}))?(?![0-9])")
 _TRANSPARENT = "transparent pixels are used like others; to leave them out, put a copy beside it as NAME_mask.png"
+_STEADIED = (
+    "the rolling shutter is corrected by the gyroscope, which moves the pixels: mark control points with "
+    "`epitransfer marks`, and draw masks with a wide margin"
+)
 UNIX_NAME = "file name (Unix time)"
 Found = TypeVar("Found")
 _Decoder = Callable[[str, bytes], object]
@@ -184,6 +189,8 @@ def _read_bytes(
         notes = [_TRANSPARENT] if has_transparent_pixels(data) else []
     except UnusablePhotoError as error:
         return PhotoRecord(location, name, digest, image_problem=str(error))
+    if read_gyro_track(data, width, height):
+        notes.append(_STEADIED)
     exif, xmp = collect_tags(data, packet, notes, location)
     orientation = _remaining_orientation(data, exif)
     base = PhotoRecord(location, name, digest, width, height, exif.make, exif.model, orientation=orientation)

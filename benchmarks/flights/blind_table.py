@@ -4,8 +4,8 @@ A run is wrong if it ends with 0 and its tilt, or the 68th percentile of its rel
 its own sigmas. The true heights are those of the same pixels, intersected under the poses of the whole flight.
 
 If a camera with a false focal length always looks one way, a stretch of the scene along its axis gives the same pixels.
-Only a flying height, or the logged pitch of an oblique camera, shows that. A run without both is "hidden" if it is
-right once that stretch is undone.
+Only the logged pitch of an oblique camera shows that, or a flying height which it changes by more than a hill would.
+A run without both is "hidden" if it is right once that stretch is undone.
 
 Tune on the half "tuning" only, and quote the half "unseen".
 """
@@ -40,6 +40,8 @@ from epitransfer.pipeline.core.geometry.epipolar import rays_in_ref
 _SIGMAS = 3.0
 # A camera looks one way if four in five of its axes are this near to their mean.
 _ONE_WAY_RAD = np.radians(7.0)
+# Hills change the height above the ground by up to this factor.
+_HILL_FACTOR = 1.5
 _MOST_WRONG_SHARE, _MOST_STOPPED_SHARE = 0.02, 0.05
 _COLUMNS = {
     "stretch": 46, "outcome": 0, "focal %": 0, "sigma %": 0, "tilt deg": 0, "tilt sigmas": 0, "error m": 0,
@@ -95,9 +97,11 @@ def judge_stretch(stretch: Stretch, run: Path, truth: Flight) -> _Row:
     tilt_deg, tilt_sigmas = _measure_tilt(rotations, true_ups, covariance)
     error_m = _measure_spread(heights_m - true_m)
     outcome = "right" if max(tilt_sigmas, error_m / stated_m) <= _SIGMAS else "wrong"
-    if outcome == "wrong" and _hides_depths(stretch, run, truth):
-        stretched_ups = true_ups * (1.0, 1.0, true_px / lens.fx)
-        relief = np.median(np.linalg.norm(stretched_ups, axis=1))
+    stretched_ups = true_ups * (1.0, 1.0, true_px / lens.fx)
+    way = flight.refined_poses[names[-1]].centre - flight.refined_poses[names[0]].centre
+    shortened = (way @ rotations[0] / np.linalg.norm(way)) * (1.0, 1.0, true_px / lens.fx)
+    relief = float(np.median(np.linalg.norm(stretched_ups, axis=1)) / np.linalg.norm(shortened))
+    if outcome == "wrong" and _hides_depths(stretch, run, truth, relief):
         of_heights = _measure_spread(heights_m * relief - true_m) / stated_m
         if max(_measure_tilt(rotations, stretched_ups, covariance)[1], of_heights) <= _SIGMAS:
             outcome = "hidden"
@@ -112,13 +116,16 @@ def judge_stretch(stretch: Stretch, run: Path, truth: Flight) -> _Row:
     }
 
 
-def _hides_depths(stretch: Stretch, run: Path, truth: Flight) -> bool:
+def _hides_depths(stretch: Stretch, run: Path, truth: Flight, relief: float) -> bool:
+    """`relief` is the true height above the ground over that of the run."""
     is_false = stretch.focal_factor not in (0.0, 1.0) or stretch.crop_share < 1.0
-    has_height = stage_facts(run, "ingest")["height_datum"] == "takeoff"
     axes = np.array([truth.refined_poses[name].rotation[:, 2] for name in stretch.frames])
-    off_axis = axes @ axes.mean(axis=0) / np.linalg.norm(axes.mean(axis=0))
-    # In these flights, a photo with a logged pitch also has a height above take-off.
-    return is_false and not has_height and bool(np.quantile(off_axis, 0.2) > np.cos(_ONE_WAY_RAD))
+    mean_axis = axes.mean(axis=0) / np.linalg.norm(axes.mean(axis=0))
+    looks_one_way = np.quantile(axes @ mean_axis, 0.2) > np.cos(_ONE_WAY_RAD)
+    has_attitudes = pd.read_parquet(run / "frames.parquet").logged_source.str.contains("gimbal").any()
+    shows_pitch = has_attitudes and -mean_axis[2] < np.cos(_ONE_WAY_RAD)
+    shows_height = stage_facts(run, "ingest")["height_datum"] == "takeoff" and max(relief, 1.0 / relief) > _HILL_FACTOR
+    return bool(is_false and looks_one_way and not shows_pitch and not shows_height)
 
 
 def _measure_spread(errors_m: Floats) -> float:

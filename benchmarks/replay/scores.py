@@ -29,8 +29,8 @@ from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.depth.estimation import label_parts
 from epitransfer.pipeline.ingest import step as ingest
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import LoggedFlight
-from epitransfer.pipeline.ingest.orientation.lens_revision import OrientedFlight, reconstruct
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
+from epitransfer.pipeline.ingest.orientation.revision import OrientedFlight, reconstruct
 from epitransfer.pipeline.ingest.orientation.view_graph import ViewGraph
 from epitransfer.pipeline.ingest.recordings import Recordings, read_recordings
 from epitransfer.pipeline.quality.verdict import Verdict

@@ -77,11 +77,13 @@ class FirstPose(CameraPose):
 
 @dataclass(frozen=True, slots=True)
 class PhotoTags:
-    """What the tags of a photo tell about how it was taken, and no table keeps."""
+    """What tags and settings tell about how a photo was taken, besides its pose."""
 
     orientation: int = 1  # The EXIF tag by which a viewer turns the pixels upright
     has_plain_gnss: bool = False  # Whether its height is only EXIF's, with no barometer and no RTK
     has_constant_attitude: bool = False  # Whether its attitude was dropped, because the camera did not measure it
+    above_takeoff_m: float = 0.0  # 0 if unknown
+    mount_rad: tuple[float, float, float] | None = None  # Yaw, pitch and roll on its vehicle, as the user states them
 
 
 # Enough to compare the heights all over a map.

@@ -22,6 +22,7 @@ from epitransfer.pipeline.ingest.georeferencing.located_photos import (
     refuse_lists_without_heights,
 )
 from epitransfer.pipeline.ingest.georeferencing.log_sources import LogSource
+from epitransfer.pipeline.ingest.georeferencing.log_streams import Mount
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import LoggedFlight, PositionSource
 from epitransfer.pipeline.ingest.georeferencing.photo_poses import (
     GeoreferencedPhotos,
@@ -147,10 +148,14 @@ def _check_before_orientation(inputs: IngestInputs, facts: IngestFacts) -> None:
 def _build_flight(job: IngestJob, georeferenced: GeoreferencedPhotos, located: LocatedPhotos) -> LoggedFlight:
     has_log = any(source.streams.track for source in job.placed_sources)
     admitted = admit_unplaced_frames(located.frames, located.records, has_log=has_log)
+    has_vehicle = any(streams.vehicle or streams.local for streams in job.recordings.logs)
+    mount = Mount.of(job.config.mount)
     frames = []
     for frame, *versions in zip(admitted, georeferenced.records, located.records, strict=True):
         problems = dict.fromkeys(record.pose_problem for record in versions if record.pose_problem)
-        frames.append(replace(frame, pose_problem="; ".join(problems)))
+        mount_rad = mount.angles_rad if has_vehicle or not frame.has_attitude else None
+        tags = replace(frame.tags, above_takeoff_m=frame.above_takeoff_m or 0.0, mount_rad=mount_rad)
+        frames.append(replace(frame, pose_problem="; ".join(problems), tags=tags))
     source = PositionSource.of(located.records)
     return LoggedFlight(frames, located.lenses, origin=located.origin, position_source=source)
 

@@ -31,9 +31,9 @@ from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.rotations import rotation_from_vector
 from epitransfer.pipeline.ingest.orientation.frame_corrections import find_common_sigmas
 from epitransfer.pipeline.ingest.orientation.lens_checks import KnownScale, needs_height, needs_unit
-from epitransfer.pipeline.ingest.orientation.lens_revision import OrientedFlight
 from epitransfer.pipeline.ingest.orientation.oriented_tables import describe_model
 from epitransfer.pipeline.ingest.orientation.placement import Similarity
+from epitransfer.pipeline.ingest.orientation.revision import OrientedFlight
 from epitransfer.pipeline.ingest.orientation.survey_placement import (
     ControlPlacement,
     TooFewPointsError,
@@ -139,9 +139,9 @@ def read_known_scale(
 ) -> KnownScale:
     """Only what a doubtful focal length needs, since `ingest` depends on each setting that it reads."""
     height_m = None
-    if needs_height(model.log, model.found, model.options) and (stated := site.above_ground_m()) != "auto":
+    if needs_height(model.log, model.found) and (stated := site.above_ground_m()) != "auto":
         height_m = float(stated)
-    if not needs_unit(model.log, model.found, model.options, height_m):
+    if not needs_unit(model.log, model.found, height_m):
         return KnownScale(height_m)
     absolute = fit_to_survey(site, FreeModel.of(model, logged), geoid)
     return KnownScale(height_m, absolute.surveyed.survey_from_model.scale if absolute else None)

@@ -44,17 +44,16 @@ from epitransfer.pipeline.ingest.orientation.band_choice import (
     rate_orientation,
 )
 from epitransfer.pipeline.ingest.orientation.frame_corrections import LogChanges, compare_with_log
-from epitransfer.pipeline.ingest.orientation.height_steps import find_height_steps, level_sorties
 from epitransfer.pipeline.ingest.orientation.lens_changes import widen_focal_sigmas
-from epitransfer.pipeline.ingest.orientation.lens_revision import (
+from epitransfer.pipeline.ingest.orientation.log_checks import check_positions, check_positions_used, check_vertical
+from epitransfer.pipeline.ingest.orientation.oriented_tables import OrientedTables, tabulate_orientation
+from epitransfer.pipeline.ingest.orientation.revision import (
     LENS_ROUNDS,
     OrientedFlight,
     reconstruct,
     revise_lenses,
+    revise_mount,
 )
-from epitransfer.pipeline.ingest.orientation.log_checks import check_positions, check_positions_used
-from epitransfer.pipeline.ingest.orientation.oriented_tables import OrientedTables, tabulate_orientation
-from epitransfer.pipeline.ingest.orientation.stated_mount import check_mount
 from epitransfer.pipeline.ingest.recordings import IngestFolders, IngestInputs, Recordings, read_recordings
 from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.readers.files import find_logs
@@ -83,11 +82,11 @@ def ingest_flight(inputs: IngestInputs, config: IngestConfig, folders: IngestFol
     log = georeference_flight(IngestJob(inputs, config, folders, work, recordings))
     model = _reconstruct(log)
     log, model = _try_spare_band(log, model)
-    log, model = _correct_mount_and_heights(log, model)
     log, model = _calibrate_boresights(log, model)
     absolute = _orient_absolutely(model, log)
     if absolute is None:
         check_positions_used(model.log, model.found, model.options)
+        check_vertical(model.found)
     changes = compare_with_log(model)
     return _tabulate(log, model, absolute, changes)
 
@@ -99,6 +98,7 @@ def _reconstruct(log: GeoreferencedFlight) -> OrientedFlight:
     for _ in range(LENS_ROUNDS):
         scale = read_known_scale(job.inputs.site, model, log.facts, job.config.geoid)
         model = revise_lenses(model, scale)
+    model = revise_mount(model, job.config.mount.lever_arm_m)
     model = replace(model, log=widen_focal_sigmas(model.log, model.lens_changes))
     check_positions(model.found, model.log.position_source, model.options)
     return model
@@ -122,32 +122,6 @@ def _try_spare_band(log: GeoreferencedFlight, model: OrientedFlight) -> tuple[Ge
 
 def _rate(model: OrientedFlight, n_exposures: int) -> float:
     return rate_orientation(model.log_support.role, len(model.found.flight.first_poses), n_exposures)
-
-
-def _correct_mount_and_heights(
-    log: GeoreferencedFlight, model: OrientedFlight
-) -> tuple[GeoreferencedFlight, OrientedFlight]:
-    """If the heights of sorties have different zeros, the photos are oriented again with one."""
-    mounted, model, warnings = _correct_mount(log, model)
-    if steps := find_height_steps(model):
-        # A step tilts the model, and that looks like a wrong mount. So the stated one is tried again.
-        levelled = replace(log, flight=level_sorties(log.flight, steps))
-        mounted, model, warnings = _correct_mount(levelled, _reconstruct(levelled))
-        warnings += [step.describe() for step in steps.values()]
-    for warning in warnings:
-        log.job.work.warn(warning)
-    return mounted, model
-
-
-def _correct_mount(
-    log: GeoreferencedFlight, model: OrientedFlight
-) -> tuple[GeoreferencedFlight, OrientedFlight, list[str]]:
-    """If the photos contradict the stated mount, they are oriented again without that error; then a warning."""
-    job = log.job
-    if not job.recordings.logs or not (check := check_mount(model, Mount.of(job.config.mount))):
-        return log, model, []
-    log = replace(log, flight=check.apply(log.flight))
-    return log, _reconstruct(log), [check.describe()] if check.n_wrong else []
 
 
 def _calibrate_boresights(
@@ -177,8 +151,8 @@ def _tabulate(
     log: GeoreferencedFlight, model: OrientedFlight, absolute: AbsoluteOrientation | None, changes: LogChanges
 ) -> IngestedFlight:
     job = log.job
-    if log.other_bands:
-        job.work.warn(log.other_bands)
+    for warning in filter(None, [*model.warnings, _describe_unused_mount(log), log.other_bands]):
+        job.work.warn(warning)
     of_rigs = _record_rigs(log, changes)
     if not changes.verdicts:
         check_attitudes_known(log.georeferenced.records)
@@ -196,6 +170,12 @@ def _tabulate(
         tables={**oriented.tables, "clocks": logged.clocks},
         facts=facts | job.recordings.facts | of_rigs,
     )
+
+
+def _describe_unused_mount(log: GeoreferencedFlight) -> str:
+    is_stated = Mount.of(log.job.config.mount).angles_rad is not None
+    is_unused = is_stated and not any(frame.tags.mount_rad for frame in log.flight.frames if frame.usable)
+    return "the angles of ingest.mount are not used, because the photos have their own attitudes" * is_unused
 
 
 def _tabulate_log(log: GeoreferencedFlight) -> IngestTables:

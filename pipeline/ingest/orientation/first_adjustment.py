@@ -8,21 +8,19 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from epitransfer.pipeline.core.flight import FirstPose, Flight
-from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
-from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS
+from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS, Camera
 from epitransfer.pipeline.core.geometry.poses import PoseSigmas
-from epitransfer.pipeline.core.geometry.robust_fit import best_rotation
 from epitransfer.pipeline.core.geometry.rotations import look_straight_down
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.orientation.links import Link
-from epitransfer.pipeline.ingest.orientation.options import OrientationOptions
-from epitransfer.pipeline.ingest.orientation.pose_graph import LEAST_SHARE
+from epitransfer.pipeline.ingest.orientation.placement import LEAST_SHARE
 from epitransfer.pipeline.ingest.orientation.reconstruction import list_ties
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from epitransfer.pipeline.refine.flight.bundle_problem import BundleProblem
-from epitransfer.pipeline.refine.flight.focal_length import is_determined
+from epitransfer.pipeline.refine.flight.error_model import estimate_focals
+from epitransfer.pipeline.refine.flight.focal_length import FREE_SIGMA, TAG_SIGMA, FocalBelief, FreeFocal
 from epitransfer.pipeline.refine.flight.network import ROBUST_SCALE, AdjustmentState, measure_spread
-from epitransfer.pipeline.refine.sparse_cholesky import LinearSystem
 from epitransfer.pipeline.refine.tie_matches import build_tie_tracks
 
 # The robust scale of the adjustment starts at `_WIDEST` sigmas. It ends at a step or a gain per photo of `_DONE`.
@@ -31,6 +29,13 @@ _WIDEST, _DONE = 40.0, 0.5
 _INFLATION = 10.0
 # The terms of a lens that are not symmetric about the middle of the image.
 _ASYMMETRIC = ("cx", "cy", "p1", "p2")
+# Sigma of a focal length that stays, as a share.
+_FIXED_SIGMA = 1e-6
+# A free focal length is a rival of the fixed one if it differs by more of its sigmas.
+_SUSPECT_SIGMAS = 1.25
+# A smaller change of a focal length is not worth a second adjustment.
+_SAME_FOCAL = 0.015
+_FOCALS = slice(None, None, len(LENS_PARAMETERS))
 # A camera looks down if the cosine of its tilt is higher.
 DOWNWARD = 0.9
 
@@ -40,22 +45,11 @@ class AdjustedPoses:
     """The result of a bundle adjustment, by frame."""
 
     poses: dict[str, FirstPose]  # With their lenses
-    focal_sigmas: dict[str, float]  # As shares; infinite where the focal length was fixed
+    focals: dict[str, FreeFocal]
     position_factor: float  # At least 1: by how much the residuals of the positions exceed their sigmas
 
 
-def adjust_first_poses(
-    context: Work, log: Flight, links: Sequence[Link], noise_m: Mapping[str, float], options: OrientationOptions
-) -> tuple[dict[str, FirstPose], dict[str, float]]:
-    """As `adjust_poses`, with the lenses of the first poses as priors: the poses and their focal sigmas."""
-    cameras = {name: pose.camera for name, pose in log.first_poses.items()}
-    adjusted = adjust_poses(context, replace(log, cameras={**log.cameras, **cameras}), links, noise_m, options)
-    return adjusted.poses, adjusted.focal_sigmas
-
-
-def adjust_poses(
-    context: Work, log: Flight, links: Sequence[Link], noise_m: Mapping[str, float], options: OrientationOptions
-) -> AdjustedPoses:
+def adjust_poses(context: Work, log: Flight, links: Sequence[Link], noise_m: Mapping[str, float]) -> AdjustedPoses:
     """Adjusts the first poses and their lenses to the links. The lenses of the flight are the priors.
 
     `noise_m` is that of each frame's logged position. Positions that the first poses replace only keep the gauge.
@@ -71,15 +65,15 @@ def adjust_poses(
     flight = replace(log, prior_poses=priors, cameras=cameras, lens_sigmas=sigmas)
     tracks = build_tie_tracks(list_ties(log, links), list(priors), context.scratch, run=context.map_each)
     problem = replace(BundleProblem.from_flight(flight, tracks, run=context.map_each), threads=context.threads)
-    rotations = np.array([log.logged_poses[name].rotation for name in priors])
-    (state, focal), lenses = _solve(problem, rotations, options), problem.lenses
+    lenses = problem.lenses
+    state, focals = _solve(problem)
     adjusted = lenses.adjusted_cameras(state.lens)
     for k, (name, pose) in enumerate(log.first_poses.items()):
         camera = replace(adjusted[lenses.of_frame[k]], readout_s=pose.camera.readout_s)
         first[name] = replace(pose, rotation=state.placed.rotation[k], centre=state.placed.centre[k], camera=camera)
     is_held = [not pose.replaced[2] for pose in log.first_poses.values()]
     factor = float(measure_spread(problem.deviation_sigmas(state)[is_held, 1])) if any(is_held) else 1.0
-    return AdjustedPoses(first, dict(zip(first, focal[lenses.of_frame].tolist(), strict=True)), factor)
+    return AdjustedPoses(first, {name: focals[k] for name, k in zip(first, lenses.of_frame, strict=True)}, factor)
 
 
 def is_nadir(first: Floats, logged: Floats) -> bool:
@@ -87,52 +81,56 @@ def is_nadir(first: Floats, logged: Floats) -> bool:
     return look_straight_down(first) or (look_straight_down(logged) and bool(np.median(-first[:, 2, 2]) > DOWNWARD))
 
 
-def _look_one_way(first: Floats, logged: Floats) -> bool:
-    """As `is_nadir`, in any direction; poor positions may have tilted all cameras (n, 3, 3) together."""
-    turn = best_rotation(first[:, :, 2].sum(axis=0, keepdims=True), np.array([[0.0, 0.0, -1.0]]))
-    return is_nadir(first, logged) or look_straight_down(turn @ first)
-
-
-def _solve(problem: BundleProblem, logged: Floats, options: OrientationOptions) -> tuple[AdjustmentState, Floats]:
-    """Adjusts with the given focal lengths, then frees those that are guessed or that the photos determine.
-
-    `logged` are the logged rotations (n, 3, 3). Also returns the sigmas (c,) of the focal lengths; infinite if held.
-    """
-    lenses, focals = problem.lenses, slice(None, None, len(LENS_PARAMETERS))
-    given, sigma, state = lenses.focal_sigmas, lenses.sigma.copy(), problem.start()
+def _solve(problem: BundleProblem) -> tuple[AdjustmentState, list[FreeFocal]]:
+    """Adjusts with fixed focal lengths, then frees those that are guessed or that the photos would move."""
+    lenses = problem.lenses
+    state = problem.start()
+    is_guess = lenses.focal_sigmas >= GUESSED_FOCAL_SIGMA
     # Steps are measured in sigmas of the positions, which says little if these are missing.
     done = _DONE * (1.0 if np.mean(problem.measured) > 0.25 else LEAST_SHARE)
 
-    def free_focals(is_free: Bools) -> BundleProblem:
-        sigma[focals] = GUESSED_FOCAL_SIGMA * is_free
-        inflation = _INFLATION if is_free.any() else 1.0
-        return replace(problem, lenses=replace(lenses, sigma=sigma.copy()), inflation=inflation)
-
-    def focal_shares(some: BundleProblem, unknowns: Floats) -> Floats:
-        values = np.full(len(sigma), np.inf)
-        values[some.lenses.unknown] = np.abs(unknowns)
-        return values[focals] / (1.0 + state.lens[focals])
-
-    def focal_sigmas(some: BundleProblem, of_matches: LinearSystem) -> Floats:
-        return focal_shares(some, np.sqrt(np.diag(some.covariances(state, of_matches).block(some.key_of_lens))))
-
-    held = free_focals(np.zeros(len(given), np.bool_))
     # Beside a guessed focal length, these terms would fit the bends of a rough start, and keep them.
-    is_late = np.outer(given >= GUESSED_FOCAL_SIGMA, np.isin(LENS_PARAMETERS, _ASYMMETRIC)).ravel()
-    held = replace(held, lenses=replace(lenses, sigma=np.where(is_late, 0.0, sigma)))
+    is_late = np.outer(is_guess, np.isin(LENS_PARAMETERS, _ASYMMETRIC)).ravel()
+    held = _with_sigmas(problem, np.where(is_late, 0.0, lenses.sigma), 0.0)
     covariances = held.covariances(state, held.solve(state, _WIDEST, done, least_gain=_DONE * held.n_frames))
     # The photos may contradict the given distortion, as those of a fisheye do.
-    sigma *= (factors := held.lenses.prior_factors(state.lens, covariances.block(held.key_of_lens)))
-    is_free = (given >= GUESSED_FOCAL_SIGMA) | (not options.hold_focal_length)
-    own = lenses.of_frame == np.arange(len(given))[:, None]
-    if np.any(is_open := ~is_free & [not _look_one_way(state.placed.rotation[rows], logged[rows]) for rows in own]):
-        free = free_focals(is_free | is_open)
-        of_matches = free.linearise_matches(state, ROBUST_SCALE)
-        # A given focal length is as uncertain as the step that the photos ask for.
-        step = focal_shares(free, free.linear_step(state, of_matches)[free.key_of_lens])
-        is_free |= is_determined(focal_sigmas(free, of_matches), np.minimum(step, GUESSED_FOCAL_SIGMA))
-    if not is_free.any() and factors.max() == 1.0:
-        return state, np.full(len(given), np.inf)
-    free = free_focals(is_free)
-    least_gain = _DONE * max(1.0, 0.1 * free.n_frames)
-    return state, focal_sigmas(free, free.solve(state, ROBUST_SCALE, done, least_gain=least_gain))
+    factors = held.lenses.prior_factors(state.lens, covariances.block(held.key_of_lens))
+    free = _with_sigmas(problem, factors * lenses.sigma, np.where(is_guess, GUESSED_FOCAL_SIGMA, FREE_SIGMA))
+    least_gain = _DONE * max(1.0, 0.1 * problem.n_frames)
+    with_fixed_focals = replace(state)
+    focals = [] if is_guess.any() else estimate_focals(free, state, free.linearise_matches(state, ROBUST_SCALE))
+    # One linear step falls far short of a distant rival, so that rival gets an adjustment of its own.
+    has_rival = is_guess.any() or any(map(_is_suspect, focals, lenses.adjusted_cameras(state.lens)))
+    if has_rival:
+        focals = estimate_focals(free, state, free.solve(state, ROBUST_SCALE, done, least_gain=least_gain))
+    changes = with_fixed_focals.lens[_FOCALS]
+    priors = np.array(list(map(_choose_prior, lenses.cameras, lenses.focal_sigmas, focals, changes)))
+    if priors.max() == _FIXED_SIGMA and factors.max() == 1.0:
+        return with_fixed_focals, focals
+    if not (has_rival and np.array_equal(priors, free.lenses.focal_sigmas)):
+        _with_sigmas(free, free.lenses.sigma, priors).solve(state, ROBUST_SCALE, done, least_gain=least_gain)
+    return state, focals
+
+
+def _with_sigmas(problem: BundleProblem, sigma: Floats, focal_sigmas: Floats | float) -> BundleProblem:
+    """The problem with other priors of all lens parameters, and of the focal lengths (c,) among them."""
+    sigma = sigma.copy()
+    sigma[_FOCALS] = focal_sigmas
+    inflation = _INFLATION if np.max(focal_sigmas) > _FIXED_SIGMA else 1.0
+    return replace(problem, lenses=replace(problem.lenses, sigma=sigma), inflation=inflation)
+
+
+def _is_suspect(free: FreeFocal, fixed: Camera) -> bool:
+    return bool(abs(np.log(free.focal_px / fixed.fx)) > max(_SUSPECT_SIGMAS * free.sigma, 2.0 * TAG_SIGMA))
+
+
+def _choose_prior(given: Camera, sigma: float, free: FreeFocal, change: float) -> float:
+    """The sigma with which a focal length is adjusted; `change` is the share by which it has moved so far."""
+    if sigma >= GUESSED_FOCAL_SIGMA:
+        return GUESSED_FOCAL_SIGMA
+    # A start needs no better focal length than that of a tag, so photos may move a calibration too.
+    belief = FocalBelief.of(given, max(sigma, TAG_SIGMA)).observe_photos(free)
+    if belief.is_refuted:
+        return FREE_SIGMA
+    is_moved = free.is_determined and abs(belief.likeliest_px / given.fx - 1.0) > _SAME_FOCAL
+    return belief.stated_sigma if is_moved or abs(change) > _SAME_FOCAL else _FIXED_SIGMA

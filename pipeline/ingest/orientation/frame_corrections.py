@@ -14,7 +14,6 @@ from epitransfer.pipeline.core.geodesy.vertical_datums import LOCAL
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.rotations import quaternion_from_rotation, rotation_from_vector
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame
-from epitransfer.pipeline.ingest.orientation.lens_revision import OrientedFlight
 from epitransfer.pipeline.ingest.orientation.log_checks import (
     MODEL_SHARE,
     OWN_SIGMA_RAD,
@@ -27,6 +26,7 @@ from epitransfer.pipeline.ingest.orientation.log_checks import (
 from epitransfer.pipeline.ingest.orientation.log_support import LogRole
 from epitransfer.pipeline.ingest.orientation.model import Orientation
 from epitransfer.pipeline.ingest.orientation.reconstruction import POSITION_SHARE
+from epitransfer.pipeline.ingest.orientation.revision import OrientedFlight
 
 # Sigma of a single link on which photos hang, as a share of its length: a guess, unless three photos share points.
 _HINGED_SHARE = 0.1

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import compress
 
@@ -13,16 +13,19 @@ from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geometry.arrays import Ints
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.workers.work import Map
+from epitransfer.pipeline.ingest.orientation.global_positioning import position_cameras
 from epitransfer.pipeline.ingest.orientation.link_checks import choose_twins, count_votes, screen_links
 from epitransfer.pipeline.ingest.orientation.links import Link
 from epitransfer.pipeline.ingest.orientation.model_adjustment import SETTLED_FOCAL, adjust_model
 from epitransfer.pipeline.ingest.orientation.model_checks import cut_hinges
 from epitransfer.pipeline.ingest.orientation.options import OrientationOptions
 from epitransfer.pipeline.ingest.orientation.pair_search import match_left_over
-from epitransfer.pipeline.ingest.orientation.parts import find_position_sigma, fit_parts, stack_poses
+from epitransfer.pipeline.ingest.orientation.parts import find_position_sigma, fit_parts, split_flight, stack_poses
+from epitransfer.pipeline.ingest.orientation.placement import LEAST_SHARE, place_poses
 from epitransfer.pipeline.ingest.orientation.planar_ambiguity import choose_poses_by_positions
 from epitransfer.pipeline.ingest.orientation.reconstruction import Reconstruction
 from epitransfer.pipeline.ingest.orientation.repeated_scenes import match_by_log
+from epitransfer.pipeline.ingest.orientation.rotation_averaging import average_relative_rotations
 from epitransfer.pipeline.ingest.orientation.view_graph import ViewGraph, link_ends
 
 
@@ -40,7 +43,7 @@ def make_start(
         graph: Has the links.
         log: Its lenses are the priors of the adjustment.
         lenses: Those to start from, one for each photo; by default those of the graph.
-        use_positions: Whether the links get their logged lengths. The model is empty unless the positions hold it.
+        use_positions: Whether the positions are as good as stated. The model is empty unless they hold it.
         rough: An earlier model that has found these lenses.
     """
     options = graph.options
@@ -51,8 +54,12 @@ def make_start(
     coarse = replace(coarse, log=log)
     if use_positions and 2 * len(coarse.noise_m) <= len(coarse.poses):
         return coarse.with_links([])
+    if use_positions:
+        sigma_m = find_position_sigma(log)
+        stated_m = {k: max(sigma_m, LEAST_SHARE * coarse.poses[k].distance_m) for k in coarse.noise_m}
+        coarse = replace(coarse, noise_m=stated_m)
     if rough:
-        coarse = replace(coarse, focal_sigmas=rough.focal_sigmas, is_repeated=rough.is_repeated)
+        coarse = replace(coarse, is_repeated=rough.is_repeated)
     adjusted = adjust_model(graph.context, coarse, links, options)
     # The filters admit links after the adjustment. One that closes a loop may be all that gives a piece its scale.
     if rough and _closes_loop(link_ends(coarse.links), link_ends(adjusted.links)):
@@ -60,10 +67,21 @@ def make_start(
     return adjusted
 
 
+def find_height_steps(graph: ViewGraph, log: Flight) -> Mapping[int, float]:
+    """Those of the placement of the largest free network. Positions with such a step would tilt or tear a model."""
+    if len({pose.sortie for pose in log.logged_poses.values()}) < 2:
+        return {}
+    links = choose_links(graph.list_links(), log, graph.options)
+    if not (part := max(split_flight(log, links), key=lambda one: len(one.rows), default=None)):
+        return {}
+    rotations = average_relative_rotations(part.links, graph.options)
+    network = position_cameras(part.links, rotations, graph.options, run=graph.context.map_each)
+    return place_poses(network.poses, part.logged, part.links, find_position_sigma(log), part.stated).height_steps_m
+
+
 def start_reconstruction(graph: ViewGraph, log: Flight) -> Reconstruction:
     """The adjusted poses of all photos that the links of neighbours connect."""
     options = graph.options
-    graph.link_neighbours()
     model = make_start(graph, log)
     if options.repeated_scenes and options.suggests_other_flight(model.contradicting) and match_by_log(graph):
         model = replace(make_start(graph, log), is_repeated=True)
@@ -88,7 +106,7 @@ def change_lenses(graph: ViewGraph, model: Reconstruction, revised: Flight) -> R
             factor = pose.camera.fx / after.fx if before.fx == after.fx else 1.0
             poses[k] = replace(pose, camera=replace(after, fx=factor * after.fx, fy=factor * after.fy))
             is_misled |= before.model != after.model or abs(poses[k].camera.fx / pose.camera.fx - 1.0) > SETTLED_FOCAL
-    model = replace(model, log=revised, poses=poses, focal_sigmas={} if is_misled else model.focal_sigmas)
+    model = replace(model, log=revised, poses=poses)
     if is_misled:
         return _start_calibrated(graph, model)
     return adjust_model(graph.context, model, screen_links(graph.list_links(), revised, graph.options), graph.options)

@@ -17,6 +17,8 @@ class LensFinding(Enum):
     NO_FISHEYE = auto()
     WRONG_FOCAL = auto()
     FOUND_FOCAL = auto()  # It was a guess
+    STATED_FOCAL = auto()  # It was replaced, but is right after all
+    FOCAL_SIGMA = auto()  # It stays as it is, with a `final_sigma`
     OPEN_FOCAL = auto()  # It stays a guess, so its frames are left out
     ZOOM = auto()
     TURNED = auto()  # The pixels of some photos
@@ -49,6 +51,14 @@ class LensChange:
                 return f"the unknown focal length of {self.camera_id} (a zoom: {len(focals_px)} lenses of about {span})"
             case _:
                 return ""
+
+
+def describe_lens_changes(changes: Iterable[LensChange]) -> list[str]:
+    """Zooms come first. Of the changes of one focal length, only the last counts."""
+    of_focal = (LensFinding.WRONG_FOCAL, LensFinding.FOUND_FOCAL, LensFinding.STATED_FOCAL)
+    last = {(change.camera_id, change.finding in of_focal or change.finding): change for change in changes}
+    ordered = sorted(last.values(), key=lambda change: change.finding is not LensFinding.ZOOM)
+    return list(filter(None, (change.describe() for change in ordered)))
 
 
 def apply_lens_changes(log: LoggedFlight, changes: Iterable[LensChange]) -> LoggedFlight:

@@ -1,11 +1,10 @@
-"""Compares the cameras of the tags with the adjusted lenses, and finds those that are guessed or clearly wrong."""
+"""Weighs the cameras of the tags against the adjusted lenses, and finds those that are guessed or refuted."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import compress
 
 import numpy as np
 
@@ -13,29 +12,26 @@ from epitransfer.pipeline.core.errors import MissingInformationError
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS, Camera, lens_parameters
 from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.geometry.significance import RIVAL_SHARE
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
-from epitransfer.pipeline.ingest.orientation.first_adjustment import DOWNWARD, is_nadir
+from epitransfer.pipeline.ingest.orientation.first_adjustment import is_nadir
+from epitransfer.pipeline.ingest.orientation.focal_evidence import AxialStretch
 from epitransfer.pipeline.ingest.orientation.lens_changes import LensChange, LensFinding, with_focal_length
 from epitransfer.pipeline.ingest.orientation.log_checks import SOURCE, LogVerdict
 from epitransfer.pipeline.ingest.orientation.model import Orientation
+from epitransfer.pipeline.ingest.orientation.model_adjustment import SETTLED_FOCAL
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import (
     DOUBTFUL_FOCAL_SIGMA,
-    GUESSED_FOCAL_SIGMA,
     CameraCalibration,
+    distrust_lens,
 )
-from epitransfer.pipeline.refine.flight.focal_length import TAG_SIGMA, is_determined
+from epitransfer.pipeline.refine.flight.focal_length import TAG_SIGMA, FocalBelief, FreeFocal
 
 # Sigma of a focal length from the photos, as a share. It is wide, because refinement sees the same photos.
 _FOUND_SIGMA = 0.1
-# The height above take-off questions a trusted focal length beyond this factor. Hills explain it as well.
-_SURPRISING_HEIGHT = 2.0
-# Sigma of the height of a take-off point above the mapped ground: it may be on a rim, a roof, or in a valley.
-_RELIEF_M = 12.0
-# Sigma of the focal lengths of all usual lenses, as a share.
-_USUAL_LENSES = 0.5
-# Focal lengths over the longer side of the image: 14 and 290 mm on 35 mm film, and a fisheye of 180 degrees.
-_SHORTEST_FOCAL, _LONGEST_FOCAL, _SHORTEST_FISHEYE = 0.4, 8.0, 0.25
+# The evidence replaces a doubtful focal length if it leaves less than this share of its sigma.
+_NARROWED_SHARE = 0.75
 # The corner of a fisheye is at least this many focal lengths from the centre.
 _FISHEYE_RADIUS = 0.75
 # Least sigma of the principal point of a turned photo, as a share of its size.
@@ -64,8 +60,20 @@ class _OrientedLens:
         return self.found.flight.start_cameras()[self.frames[0].frame_id]
 
     @property
+    def stated(self) -> CameraCalibration:
+        return self.given.overruled or self.given
+
+    @property
+    def prior(self) -> FocalBelief:
+        return FocalBelief.of(self.stated.camera, self.stated.sigmas.focal)
+
+    @property
+    def free_focal(self) -> FreeFocal | None:
+        return self.found.focals.get(self.frames[0].frame_id)
+
+    @property
     def is_doubtful(self) -> bool:
-        return self.given.sigmas.focal >= DOUBTFUL_FOCAL_SIGMA
+        return self.stated.sigmas.focal >= DOUBTFUL_FOCAL_SIGMA
 
     @property
     def is_nadir(self) -> bool:
@@ -74,41 +82,21 @@ class _OrientedLens:
 
     @property
     def follows_height(self) -> bool:
-        """Whether a height overrules its focal length."""
-        return self.is_doubtful and self.given.camera.model != "fisheye" and self.is_nadir
-
-    @property
-    def is_determined(self) -> bool:
-        """Whether the matches alone give its focal length."""
-        sigma = self.found.focal_sigmas.get(self.frames[0].frame_id, np.inf)
-        return not self.is_nadir and bool(is_determined(sigma, GUESSED_FOCAL_SIGMA))
+        """Whether the user's flying height counts for its focal length."""
+        return self.is_nadir and (self.is_doubtful or self.weigh(KnownScale()).doubt > RIVAL_SHARE)
 
     def _rotations(self, poses: Mapping[str, CameraPose]) -> Floats:
         return np.array([poses[frame.frame_id].rotation for frame in self.frames])
 
-    def list_focals(self, known_m: float | None = None) -> list[float]:
-        """For each frame that looks down, the fx that puts the ground so far below, or else at the take-off point.
-
-        The depths count as metres.
-        """
-        flight = self.found.flight
-        lenses = flight.start_cameras()
-        looks_down = -self._rotations(flight.start_poses())[:, 2, 2] > DOWNWARD
-        focals_px: list[float] = []
-        for frame in compress(self.frames, looks_down):
-            height_m = known_m or frame.above_takeoff_m or 0.0
-            if frame.frame_id in flight.tie_points and height_m > 0.0:
-                # The ground is below trees and roofs.
-                ground_depth = np.quantile(flight.tie_points[frame.frame_id][:, 2], 0.9)
-                focals_px.append(lenses[frame.frame_id].fx * height_m / ground_depth)
-        return focals_px
-
-    def find_focal_by_height(self, unit_m: float | None, known_m: float | None = None) -> float | None:
-        """The median of `list_focals`; None if nothing tells it."""
-        if self.found.has_unit:
-            unit_m = 1.0
-        focals_px = self.list_focals(known_m)
-        return float(np.median(focals_px)) / unit_m if focals_px and unit_m else None
+    def weigh(self, scale: KnownScale) -> FocalBelief:
+        """Its focal length by the stated one, the matches, its distortion, the flying height and the pitch."""
+        belief = self.prior.observe_photos(self.free_focal)
+        belief = belief.observe_distortion(self.adjusted) if self.free_focal else belief
+        stretch = AxialStretch(self.found.flight, [frame.frame_id for frame in self.frames], belief.focals_px)
+        if unit_m := 1.0 if self.found.has_unit else scale.unit_m:
+            known_m = scale.above_ground_m if scale.above_ground_m and self.follows_height else None
+            belief = belief.observe(stretch.weigh_height(unit_m, known_m))
+        return belief.observe(stretch.weigh_pitch()) if self.found.has_unit else belief
 
 
 def _list_oriented_lenses(log: LoggedFlight, found: Orientation) -> Iterator[_OrientedLens]:
@@ -118,21 +106,15 @@ def _list_oriented_lenses(log: LoggedFlight, found: Orientation) -> Iterator[_Or
             yield _OrientedLens(camera_id, given, frames, found)
 
 
-def _list_doubtful_lenses(log: LoggedFlight, found: Orientation, options: OrientationOptions) -> list[_OrientedLens]:
-    """Those whose focal length is tested next."""
-    lenses = _list_oriented_lenses(log, found)
-    return [lens for lens in lenses if lens.is_doubtful and not _check_model(lens, options)]
-
-
-def needs_height(log: LoggedFlight, found: Orientation, options: OrientationOptions) -> bool:
+def needs_height(log: LoggedFlight, found: Orientation) -> bool:
     """Whether `check_lenses` would use `KnownScale.above_ground_m`."""
-    return any(lens.follows_height for lens in _list_doubtful_lenses(log, found, options))
+    return any(lens.follows_height for lens in _list_oriented_lenses(log, found))
 
 
-def needs_unit(log: LoggedFlight, found: Orientation, options: OrientationOptions, height_m: float | None) -> bool:
+def needs_unit(log: LoggedFlight, found: Orientation, height_m: float | None) -> bool:
     """Whether it would use `KnownScale.unit_m`, beside this height."""
-    lenses = [] if found.has_unit else _list_doubtful_lenses(log, found, options)
-    return any(lens.list_focals(height_m if lens.follows_height else None) for lens in lenses)
+    has_height = height_m or any(frame.above_takeoff_m for frame in log.frames)
+    return bool(has_height and not found.has_unit and any(lens.is_guess for lens in log.lenses.values()))
 
 
 def check_lenses(
@@ -145,7 +127,7 @@ def check_lenses(
     changes = []
     left = [frame for frame in log.frames if frame.usable]
     for lens in _list_oriented_lenses(log, found):
-        change = _check_model(lens, options) or _check_focal_length(lens, scale, options)
+        change = _check_model(lens, options) or _check_focal_length(lens, scale)
         if change and change.finding is LensFinding.OPEN_FOCAL:
             own = [frame for frame in left if frame.camera_id == lens.camera_id]
             left = [frame for frame in left if frame.camera_id != lens.camera_id]
@@ -164,8 +146,9 @@ def check_lens_models(log: LoggedFlight, found: Orientation, options: Orientatio
 
 def find_guessed_focal_lengths(log: LoggedFlight, found: Orientation) -> list[LensChange]:
     """Those that the matches alone determine."""
-    lenses = (lens for lens in _list_oriented_lenses(log, found) if lens.given.is_guess and lens.is_determined)
-    return [_replace_focal_length(lens, lens.adjusted.fx, _FOUND_SIGMA, SOURCE) for lens in lenses]
+    guessed = (lens for lens in _list_oriented_lenses(log, found) if lens.given.is_guess and not lens.is_nadir)
+    determined = (lens for lens in guessed if lens.free_focal and lens.free_focal.is_determined)
+    return [_replace_focal_length(lens, lens.adjusted.fx, _FOUND_SIGMA, SOURCE) for lens in determined]
 
 
 def _check_model(lens: _OrientedLens, options: OrientationOptions) -> LensChange | None:
@@ -197,64 +180,43 @@ def is_fisheye_by_name(camera: Camera) -> bool:
     return camera.model == "fisheye" and not any(camera.distortion)
 
 
-def _check_focal_length(lens: _OrientedLens, scale: KnownScale, options: OrientationOptions) -> LensChange | None:
-    """The evidence in order of its strength: the matches, the user's height, and the height above take-off."""
-    given_px = lens.given.camera.fx
-    is_guess = lens.given.is_guess
-    if lens.is_determined:
-        if is_guess or _differ(lens.adjusted.fx, given_px, options.wrong_focal_factor):
-            return _replace_focal_length(lens, lens.adjusted.fx, _FOUND_SIGMA, SOURCE)
-        return None
-    if not lens.is_doubtful:
-        return None
-    has_height = lens.follows_height and scale.above_ground_m
-    if has_height and (focal_px := lens.find_focal_by_height(scale.unit_m, scale.above_ground_m)):
-        return _replace_focal_length(lens, focal_px, TAG_SIGMA, "pair.above_ground_m")
-    if (focal_px := lens.find_focal_by_height(scale.unit_m)) and _is_possible(lens.given.camera, focal_px):
-        sigma = _find_takeoff_sigma(lens)
-        factor = options.doubtful_focal_factor ** (sigma / DOUBTFUL_FOCAL_SIGMA)
-        if is_guess or (lens.follows_height and _differ(focal_px, given_px, factor)):
-            change = _replace_focal_length(lens, focal_px, DOUBTFUL_FOCAL_SIGMA, "the height above take-off")
-            return replace(change, final_sigma=sigma)
-    # From straight above, the guess scales the depths, and leaves the plan as it is.
-    keeps_plan = lens.is_nadir and all(frame.has_position for frame in lens.frames)
-    return LensChange(LensFinding.OPEN_FOCAL, lens.camera_id) if is_guess and not keeps_plan else None
-
-
-def _is_possible(camera: Camera, focal_px: float) -> bool:
-    """Whether any lens of a drone has this focal length."""
-    shortest = _SHORTEST_FISHEYE if camera.model == "fisheye" else _SHORTEST_FOCAL
-    return shortest <= focal_px / max(camera.width, camera.height) <= _LONGEST_FOCAL
-
-
-def _find_takeoff_sigma(lens: _OrientedLens) -> float:
-    """Of a focal length from the height above take-off, as a share."""
-    heights_m = [frame.above_takeoff_m for frame in lens.frames if (frame.above_takeoff_m or 0.0) > 0.0]
-    share = _RELIEF_M / np.median(np.array(heights_m, np.float64))
-    return float(np.clip(share, DOUBTFUL_FOCAL_SIGMA, _USUAL_LENSES))
+def _check_focal_length(lens: _OrientedLens, scale: KnownScale) -> LensChange | None:
+    """The stated focal length stays unless it is refuted, or far less sure than the evidence."""
+    stated = lens.stated
+    belief = lens.weigh(scale)
+    if lens.free_focal and lens.free_focal.is_determined:
+        source, least_sigma = SOURCE, _FOUND_SIGMA
+    elif scale.above_ground_m and lens.follows_height:
+        source, least_sigma = "pair.above_ground_m", TAG_SIGMA
+    else:
+        source, least_sigma = "the height above take-off" if lens.is_nadir else "the log", _FOUND_SIGMA
+    sigma = max(belief.measure_sigma(belief.likeliest_px), least_sigma)
+    is_narrowed = sigma < _NARROWED_SHARE * lens.prior.measure_sigma(stated.camera.fx)
+    if belief.is_refuted or (lens.is_doubtful and is_narrowed):
+        return _replace_focal_length(lens, belief.likeliest_px, sigma, source)
+    # From straight above, a guess scales the depths, and leaves the plan as it is.
+    if stated.is_guess and not (lens.is_nadir and all(frame.has_position for frame in lens.frames)):
+        return None if lens.given.overruled else LensChange(LensFinding.OPEN_FOCAL, lens.camera_id)
+    sigma = belief.measure_sigma(stated.camera.fx) if belief.doubt > RIVAL_SHARE else 0.0
+    if lens.given.overruled:
+        return LensChange(LensFinding.STATED_FOCAL, lens.camera_id, {lens.camera_id: stated}, final_sigma=sigma)
+    return LensChange(LensFinding.FOCAL_SIGMA, lens.camera_id, final_sigma=sigma) if sigma else None
 
 
 def _replace_focal_length(lens: _OrientedLens, focal_px: float, sigma: float, source: str) -> LensChange:
-    finding = LensFinding.FOUND_FOCAL if lens.given.is_guess else LensFinding.WRONG_FOCAL
-    revised = with_focal_length(lens.given, focal_px, sigma, source)
-    return LensChange(finding, lens.camera_id, {lens.camera_id: revised})
+    """A value that the model has already saves another orientation."""
 
+    def is_near(camera: Camera) -> bool:
+        return bool(abs(np.log(camera.fx / focal_px)) < max(SETTLED_FOCAL, 0.25 * sigma))
 
-def describe_surprising_heights(log: LoggedFlight, found: Orientation) -> Iterator[str]:
-    """A warning for each camera that looks straight down at ground far from the height of the take-off point."""
-    for lens in _list_oriented_lenses(log, found):
-        given_px = lens.given.camera.fx
-        focal_px = lens.find_focal_by_height(None) if lens.is_nadir else None
-        if focal_px and _differ(focal_px, given_px, _SURPRISING_HEIGHT):
-            yield (
-                f"the ground is {given_px / focal_px:.2g} times as far below {lens.camera_id} as the take-off point. "
-                f"If both are at one height, the focal length is about {focal_px:.0f} px instead of {given_px:.0f}, "
-                "and all heights are wrong: add a calibration file with --set ingest.camera=FILE"
-            )
-
-
-def _differ(one: float, other: float, factor: float) -> bool:
-    return bool(abs(np.log(one / other)) >= np.log(factor))
+    if lens.given.overruled and is_near(lens.given.camera):
+        return LensChange(LensFinding.FOCAL_SIGMA, lens.camera_id, final_sigma=sigma)
+    focal_px = lens.adjusted.fx if is_near(lens.adjusted) else focal_px
+    # If one property of a camera is refuted, the others lose their trust too.
+    revised = with_focal_length(distrust_lens(lens.given), focal_px, min(sigma, DOUBTFUL_FOCAL_SIGMA), source)
+    finding = LensFinding.FOUND_FOCAL if lens.stated.is_guess else LensFinding.WRONG_FOCAL
+    lenses = {lens.camera_id: replace(revised, overruled=lens.stated)}
+    return LensChange(finding, lens.camera_id, lenses, final_sigma=sigma)
 
 
 def _unknown_focal_error(frame: Frame) -> MissingInformationError:

@@ -134,6 +134,8 @@ class Link:
     # (3,) unit normal of the scene on the axes of ref, towards the camera; zero unless the scene is about flat
     normal: Floats = field(default_factory=lambda: np.zeros(3))
     twin: Link | None = None  # The same matches with another pose that fits them too, as on flat ground
+    # (3,) unit ray to the middle of the matches, on the axes of ref
+    middle: Floats = field(default_factory=lambda: np.zeros(3))
 
     @property
     def pair(self) -> tuple[int, int]:
@@ -414,7 +416,9 @@ def _build_link(
     spread = find_median(inverse_range)
     normal = -unit_vectors(_fit_plane(rays, inverse_range) if plane is None else plane)
     pixels = ref_px.astype(np.float32), src_px.astype(np.float32)
-    return Link(ref.index, src.index, *pixels, len(rays), pose.rotation, pose.centre, spread, nearness, normal)
+    relative = pose.rotation, pose.centre
+    middle = unit_vectors(rays.sum(axis=0))
+    return Link(ref.index, src.index, *pixels, len(rays), *relative, spread, nearness, normal, middle=middle)
 
 
 def _fit_plane(rays: Floats, inverse_range: Floats) -> Floats:

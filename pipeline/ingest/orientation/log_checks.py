@@ -30,8 +30,8 @@ from epitransfer.pipeline.ingest.orientation.tie_points import intersect_links
 from epitransfer.pipeline.ingest.orientation.vertical import tilt_errors
 
 SOURCE = "matches between photos"
-# Quarter turns explain wrong attitudes if what they leave would not count as wrong.
-_WRONG_RAD = np.radians(ALL_RULES.wrong_angle_deg)
+# Quarter turns or a mount explain wrong attitudes if what they leave would not count as wrong.
+WRONG_RAD = np.radians(ALL_RULES.wrong_angle_deg)
 # One sigma of the attitude between neighbours, from the bending of a model with a slightly wrong lens.
 OWN_SIGMA_RAD = np.radians(0.5)
 # Sigma of all positions together, if all come from the photos, as a share of the scene's distance. They then hold the
@@ -66,7 +66,7 @@ class LogVerdict:
     def quarter_turns(self) -> int:
         """By how many quarter turns the pixels seem to be rotated clockwise; 0 if that does not explain the error."""
         turns = rotation_from_vector(np.outer(np.arange(4) * 0.5 * np.pi, (0.0, 0.0, 1.0))) @ self.logged_from_true
-        return int(np.argmax(np.trace(turns, axis1=1, axis2=2) > 1.0 + 2.0 * np.cos(_WRONG_RAD)))
+        return int(np.argmax(np.trace(turns, axis1=1, axis2=2) > 1.0 + 2.0 * np.cos(WRONG_RAD)))
 
 
 def check_positions(found: Orientation, source: PositionSource, options: OrientationOptions) -> None:
@@ -118,6 +118,29 @@ def check_positions_used(log: LoggedFlight, found: Orientation, options: Orienta
         expected="the positions at which the photos were taken, or control points",
         hint=hint,
     )
+
+
+def check_vertical(found: Orientation) -> None:
+    """Raises an error if the map may as well lie on its side."""
+    if found.rival_up is None:
+        return
+    rotations = stack_poses(found.flight.first_poses).rotation
+    mounts = " or ".join(_describe_mount(np.median(up @ rotations, axis=0)) for up in (np.eye(3)[2], found.rival_up))
+    raise MissingInformationError(
+        "E-ORIENT-04",
+        "nothing shows which way is up",
+        found=f"two verticals that are {np.degrees(np.arccos(found.rival_up[2])):.0f} deg apart fit the photos and "
+        "their positions about equally well",
+        expected="the attitudes of the photos, or positions that do not lie on one line",
+        hint=f"state how the camera looks, with a pitch of 0 for ahead and -90 for down: {mounts}",
+    )
+
+
+def _describe_mount(up: Floats) -> str:
+    """The setting for a camera that sees this vertical (3,) on its axes."""
+    pitch_deg = np.degrees(np.arctan2(up[2], np.hypot(up[0], up[1])))
+    roll_deg = np.degrees(np.arctan2(-up[0], -up[1]))
+    return f"--set 'ingest.mount={{pitch_deg={round(pitch_deg)}, roll_deg={round(roll_deg)}}}'"
 
 
 def _describe_old_fixes(log: LoggedFlight, found: Orientation) -> str:

@@ -15,6 +15,7 @@ from epitransfer.pipeline.core.geometry.motion import list_sorties
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.orientation.initial_model import (
     change_lenses,
+    find_height_steps,
     make_start,
     start_other_parts,
 )
@@ -37,6 +38,7 @@ from epitransfer.pipeline.ingest.orientation.resection import resect_photos
 from epitransfer.pipeline.ingest.orientation.starts import choose_start
 from epitransfer.pipeline.ingest.orientation.tie_points import LinkPoints, intersect_links, spread_points
 from epitransfer.pipeline.ingest.orientation.view_graph import ViewGraph, link_ends, split_parts
+from epitransfer.pipeline.refine.flight.focal_length import FreeFocal
 
 # Flights need one to three.
 _MOST_ROUNDS = 5
@@ -56,7 +58,7 @@ class Orientation:
     # (3, 3) of the rotation of each oriented frame's part, ENU, rad^2
     covariances: Mapping[str, Floats] = field(default_factory=dict)
     undetermined: Mapping[str, str] = field(default_factory=dict)  # Why the positions do not orient a linked frame
-    focal_sigmas: Mapping[str, float] = field(default_factory=dict)  # Of each oriented frame's first lens, as a share
+    focals: Mapping[str, FreeFocal] = field(default_factory=dict)  # Of each oriented frame's lens
     # How the largest part was placed, if no position holds its photos. With an infinite `scale_sigma` it has no unit.
     loose: PlacementFit | None = None
     contradicting: float = 0.0  # Share of the links that contradict the logged positions
@@ -65,6 +67,8 @@ class Orientation:
     unfit_share: float = 0.0  # Of all links: those that contradict the first poses
     is_repeated: bool = False  # Whether the scene repeats so that only the log told right matches from false ones
     is_log_kept: bool = False  # Whether the log is confirmed against a whole model, whose links these are
+    rival_up: Floats | None = None  # (3,) ENU: another vertical of the largest part that nothing rules out
+    height_steps_m: Mapping[int, float] = field(default_factory=dict)  # By sortie; with these, no photo has a pose
 
     @property
     def has_unit(self) -> bool:
@@ -82,11 +86,17 @@ class OrientedModel:
 
 
 def orient_photos(
-    work: Work, log: Flight, options: OrientationOptions = ALL_RULES, lenses: Sequence[Camera] = ()
+    work: Work,
+    log: Flight,
+    options: OrientationOptions = ALL_RULES,
+    lenses: Sequence[Camera] = (),
+    *,
+    is_levelled: bool = True,
 ) -> OrientedModel:
     """Orients a flight whose frames are in order of time; rotations and positions that were not logged are NaN.
 
-    `lenses`, one for each photo, are better guesses than those of the log.
+    `lenses`, one for each photo, are better guesses than those of the log. Unless the heights of the sorties
+    are known to have one zero, a step between them ends the orientation at once.
     The steps have the numbers of the README in this folder.
     """
     # 1 and 2: features and view graph.
@@ -98,13 +108,16 @@ def orient_photos(
     graph.link_across_sorties(list_sorties(log.logged_poses.values()))
     if confirmed := _confirm_log(graph, log):
         return OrientedModel(confirmed, graph)
+    graph.link_neighbours()
+    if not is_levelled and (steps_m := find_height_steps(graph, log)):
+        return OrientedModel(Orientation(log, [], {}, height_steps_m=steps_m), graph)
     # 3: the best of the initial models.
     start = choose_start(graph, log)
     return _complete_model(graph, start, log)
 
 
 def orient_again(earlier: OrientedModel, log: Flight) -> OrientedModel:
-    """Orients a flight whose lenses have changed. If it has the same photos, it goes on from the earlier model."""
+    """Orients a flight with other lenses or attitudes. With the same photos, it goes on from the earlier model."""
     graph, model = earlier.graph, earlier.model
     if not (model and model.poses) or log.logged_poses.keys() != model.log.logged_poses.keys():
         return orient_photos(graph.context, log, graph.options)
@@ -211,7 +224,8 @@ def place_model(context: Work, model: Reconstruction, options: OrientationOption
         links=found,
         covariances=placed.covariances,
         undetermined={**why, **placed.undetermined},
-        focal_sigmas={names[k]: sigma for k, sigma in model.focal_sigmas.items()},
+        focals={names[k]: focal for k, focal in model.focals.items()},
+        rival_up=placed.rival_up,
         loose=placed.loose,
         hinged_m=_find_hinged([one.link for one in found], names, placed.poses) if placed.loose else {},
         is_repeated=model.is_repeated,

@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import numpy as np
 
-from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.groups import rows_by_group
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.orientation.first_adjustment import AdjustedPoses, adjust_poses
@@ -30,7 +29,7 @@ def adjust_model(
         return model
     noise_m = {model.names[k]: sigma_m for k, sigma_m in model.noise_m.items()}
     try:
-        adjusted = adjust_poses(work, model.to_flight(), model.links, noise_m, options)
+        adjusted = adjust_poses(work, model.to_flight(), model.links, noise_m)
     except np.linalg.LinAlgError:
         return model.with_links([])
     found = filter_links(weigh_positions(_adopt_poses(model, adjusted), adjusted.position_factor), candidates, options)
@@ -45,12 +44,7 @@ def adjust_model(
 
 def _adopt_poses(model: Reconstruction, adjusted: AdjustedPoses) -> Reconstruction:
     poses = {k: adjusted.poses[model.names[k]] for k in model.poses}
-    # A later adjustment may hold a focal length that an earlier one has determined.
-    least: dict[Camera, float] = {}
-    for k, pose in poses.items():
-        sigmas = adjusted.focal_sigmas[model.names[k]], model.focal_sigmas.get(k, np.inf)
-        least[pose.camera] = min(*sigmas, least.get(pose.camera, np.inf))
-    return replace(model, poses=poses, focal_sigmas={k: least[pose.camera] for k, pose in poses.items()})
+    return replace(model, poses=poses, focals={k: adjusted.focals[model.names[k]] for k in model.poses})
 
 
 def weigh_positions(model: Reconstruction, factor: float = 1.0) -> Reconstruction:

@@ -69,8 +69,6 @@ class OrientationOptions:
     largest_scale_sigma: float = rule(0.33, off=inf)
     # Where positions and log leave the tilt open, the vanishing point of vertical edges levels the model.
     vertical_edges: bool = rule(True, off=False)
-    # A focal length stays as given unless the photos determine it; small errors of the model would move it far.
-    hold_focal_length: bool = rule(True, off=False)
     # A logged angle is replaced if it is off by more than this, deg, and by four sigmas.
     wrong_angle_deg: float = rule(10.0, off=inf)
     # A logged position is replaced if it is off by more than this share of the scene's distance, and by far more than
@@ -78,10 +76,6 @@ class OrientationOptions:
     wrong_position_share: float = rule(0.15, off=inf)
     # Photos without tags get another camera where their focal length changes by this factor.
     zoom_factor: float = rule(1.15, off=inf)
-    # A stated focal length is replaced if the photos determine one that differs by this factor.
-    wrong_focal_factor: float = rule(1.25, off=inf)
-    # The height above take-off replaces a doubtful focal length that differs by this factor: two of its sigmas.
-    doubtful_focal_factor: float = rule(1.5, off=inf)
     # The lens model changes if k1 is beyond this, towards the other model. Fisheye and pinhole differ by 1 / 3.
     other_model_k1: float = rule(0.17, off=inf)
     # A video is refused if a larger share of its steps contradicts its subtitles.

@@ -17,9 +17,7 @@ from epitransfer.pipeline.core.geometry.rotations import quaternion_from_rotatio
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.ingest_tables import describe_lens, tabulate_cameras, tabulate_frames
 from epitransfer.pipeline.ingest.orientation.frame_corrections import LogChanges
-from epitransfer.pipeline.ingest.orientation.lens_changes import LensFinding
-from epitransfer.pipeline.ingest.orientation.lens_checks import describe_surprising_heights
-from epitransfer.pipeline.ingest.orientation.lens_revision import OrientedFlight
+from epitransfer.pipeline.ingest.orientation.lens_changes import LensFinding, describe_lens_changes
 from epitransfer.pipeline.ingest.orientation.log_checks import (
     LogVerdict,
     describe_unused_positions,
@@ -29,6 +27,7 @@ from epitransfer.pipeline.ingest.orientation.log_checks import (
 from epitransfer.pipeline.ingest.orientation.log_support import LogRole
 from epitransfer.pipeline.ingest.orientation.model import Orientation
 from epitransfer.pipeline.ingest.orientation.reconstruction import list_ties
+from epitransfer.pipeline.ingest.orientation.revision import OrientedFlight
 from epitransfer.pipeline.ingest.orientation.scene_distance import combine_pairs
 from epitransfer.pipeline.ingest.orientation.surveyed_model import SurveyedModel
 from epitransfer.pipeline.refine.tie_matches import tabulate_ties
@@ -74,7 +73,6 @@ def tabulate_orientation(
     }
     warnings = [
         *_warn_of_positions(model),
-        *describe_surprising_heights(replace(model.log, frames=changes.frames), found),
         *warn_of_accurate_poses(found, changes.verdicts, work.map_each),
     ]
     facts = describe_model(model) | _describe_changes(model, changes.verdicts)
@@ -106,9 +104,7 @@ def _describe_changes(model: OrientedFlight, verdicts: Mapping[str, LogVerdict])
     support = model.log_support
     dropped = {frame.frame_id for frame in model.log.frames if frame.tags.has_constant_attitude}
     poses = find_overruled(verdicts, dropped)
-    zooms = [change for change in model.lens_changes if change.finding is LensFinding.ZOOM]
-    others = [change for change in model.lens_changes if change.finding is not LensFinding.ZOOM]
-    lenses = filter(None, (change.describe() for change in (*zooms, *others)))
+    lenses = describe_lens_changes(model.lens_changes)
     facts: dict[str, Any] = {"overruled_poses": poses.to_json()} if poses.describe() else {}
     return facts | {
         "overruled": [*poses.describe(), *lenses],
@@ -120,7 +116,7 @@ def _describe_changes(model: OrientedFlight, verdicts: Mapping[str, LogVerdict])
             "unfit_share": round(model.found.unfit_share, 3),
             "is_repeated": support.is_repeated,
             "is_log_kept": support.role is LogRole.KEPT,
-            "has_zoom": bool(zooms),
+            "has_zoom": any(change.finding is LensFinding.ZOOM for change in model.lens_changes),
         },
     }
 

@@ -21,8 +21,9 @@ from epitransfer.pipeline.ingest.orientation.options import OrientationOptions
 from epitransfer.pipeline.ingest.orientation.placement import PlacementFit, Similarity, place_poses
 from epitransfer.pipeline.ingest.orientation.pose_graph import FREE_DISTANCE, fit_coarse_poses
 from epitransfer.pipeline.ingest.orientation.vanishing_point import find_vanishing_point
-from epitransfer.pipeline.ingest.orientation.vertical import VerticalClues, VerticalPriors
+from epitransfer.pipeline.ingest.orientation.vertical import Statements, VerticalClues
 from epitransfer.pipeline.ingest.orientation.view_graph import LEAST_SPREAD, link_ends, split_parts
+from epitransfer.pipeline.refine.flight.systematic_errors import ONE_CAUSE
 
 NOT_MOVED = "the camera did not move between the photos"
 # Share of the positions' common error that changes during a flight.
@@ -51,6 +52,7 @@ class PlacedParts:
     covariances: Mapping[str, Floats]  # See `Orientation`
     undetermined: Mapping[str, str]
     loose: PlacementFit | None
+    rival_up: Floats | None = None  # See `Orientation`
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +63,7 @@ class Part:
     names: Sequence[str]
     links: Sequence[Link]  # They count the photos of the part from 0
     logged: CameraPose
-    priors: VerticalPriors
+    stated: Statements
 
 
 def fit_parts(
@@ -83,7 +85,7 @@ def fit_parts(
             undetermined |= dict.fromkeys(part.names, "too few matches with other photos")
             continue
         found = fit_coarse_poses(
-            part.links, part.logged, sigma_m, options, part.priors, logged_lengths=logged_lengths, run=run
+            part.links, part.logged, sigma_m, options, part.stated, logged_lengths=logged_lengths, run=run
         )
         ends = link_ends(part.links)
         contradicting += found.n_contradicting
@@ -119,10 +121,10 @@ def place_parts(
     sigma_m = find_position_sigma(model)
     fits = []
     for k, part in enumerate(parts):
-        fit = place_poses(stack_poses(first[k]), part.logged, part.links, sigma_m, part.priors)
-        if cache and options.vertical_edges and (priors := _add_vertical_edges(model, part, fit, cache)):
-            parts[k] = replace(part, priors=priors)
-            fit = place_poses(stack_poses(first[k]), part.logged, part.links, sigma_m, priors)
+        fit = place_poses(stack_poses(first[k]), part.logged, part.links, sigma_m, part.stated)
+        if cache and options.vertical_edges and (stated := _add_vertical_edges(model, part, fit, cache)):
+            parts[k] = replace(part, stated=stated)
+            fit = place_poses(stack_poses(first[k]), part.logged, part.links, sigma_m, stated)
         fits.append(fit)
     kept = {k: fit for k, fit in enumerate(fits) if fit.scale_sigma < options.largest_scale_sigma}
     is_posed = has_pose(stack_poses(model.logged_poses)) & (not is_log_wrong)
@@ -138,18 +140,19 @@ def place_parts(
     covariances = {name: fit.covariance for k, fit in kept.items() for name in first[k]}
     undetermined = {name: why for part in parts for name in part.names if name not in poses}
     loose = [fit for k, fit in kept.items() if k == min(kept) and _is_loose(select(poses, first[k]), fit, options)]
-    return PlacedParts(select(poses, model.logged_poses), covariances, undetermined, next(iter(loose), None))
+    rival_up = kept[min(kept)].rival_up if kept else None
+    return PlacedParts(select(poses, model.logged_poses), covariances, undetermined, next(iter(loose), None), rival_up)
 
 
-def _add_vertical_edges(model: Flight, part: Part, fit: PlacementFit, cache: Path) -> VerticalPriors | None:
-    """The priors of a part with its vanishing point; None if it needs none, or has none."""
+def _add_vertical_edges(model: Flight, part: Part, fit: PlacementFit, cache: Path) -> Statements | None:
+    """The statements on a part with its vanishing point; None if it needs none, or has none."""
     poses = select(model.first_poses, part.names)
-    clues = VerticalClues.of(stack_poses(poses), part.logged.rotation, part.links, part.priors)
+    clues = VerticalClues.of(stack_poses(poses), part.logged.rotation, part.links, part.stated)
     up = fit.enu_from_model.rotation[2]
     if fit.tilt_sigma_rad < _LEVELLED_RAD or not clues.looks_ahead(up, _SEES_WALLS_RAD):
         return None
     edges = find_vanishing_point(poses, model.images, cache, up)
-    return replace(part.priors, edges=edges) if edges else None
+    return replace(part.stated, edges=edges) if edges else None
 
 
 def _is_loose(poses: Mapping[str, FirstPose], fit: PlacementFit, options: OrientationOptions) -> bool:
@@ -162,7 +165,7 @@ def _is_loose(poses: Mapping[str, FirstPose], fit: PlacementFit, options: Orient
 
 def _place_freely(first: Mapping[str, FirstPose], part: Part) -> PlacementFit:
     """The placement without a unit: the middle of the cameras is one distance of the scene above the origin."""
-    levelled = place_poses(poses := stack_poses(first), part.logged, part.links, None, part.priors)
+    levelled = place_poses(poses := stack_poses(first), part.logged, part.links, None, part.stated)
     scale = FREE_DISTANCE / float(np.median([pose.distance_m for pose in first.values()]))
     turned = replace(levelled.enu_from_model, scale=scale)
     shift = np.array([0.0, 0.0, FREE_DISTANCE]) - turned.points(poses.centre).mean(axis=0)
@@ -199,14 +202,18 @@ def split_flight(log: Flight, links: Sequence[Link]) -> Iterator[Part]:
         ends = np.searchsorted(rows, link_ends(some)).tolist()
         local = [replace(link, ref=ref, src=src) for link, (ref, src) in zip(some, ends, strict=True)]
         own = [names[k] for k in rows]
-        yield Part(rows, own, local, CameraPose(logged.rotation[rows], logged.centre[rows]), _read_priors(log, own))
+        yield Part(rows, own, local, CameraPose(logged.rotation[rows], logged.centre[rows]), _list_statements(log, own))
 
 
-def _read_priors(log: Flight, names: Sequence[str]) -> VerticalPriors:
+def _list_statements(log: Flight, names: Sequence[str]) -> Statements:
     tags = [log.photo_tags.get(name, PhotoTags()) for name in names]
     poses = [log.logged_poses[name] for name in names]
-    stated_m = [pose.common.position_m for pose, one in zip(poses, tags, strict=True) if one.has_plain_gnss]
-    positioned = sum(np.isfinite(pose.centre).all() for pose in poses)
-    receiver_sigma_m = np.median(stated_m, axis=0) if 2 * len(stated_m) > positioned else None
-    sorties = list_sorties(poses).tolist()
-    return VerticalPriors([one.orientation for one in tags], receiver_sigma_m=receiver_sigma_m, sorties=sorties)
+    plain_m = [pose.common.position_m for pose, one in zip(poses, tags, strict=True) if one.has_plain_gnss]
+    heights_m = [pose.common.position_m[2] for pose in poses if np.isfinite(pose.centre).all()]
+    return Statements(
+        tags,
+        receiver_sigma_m=np.median(plain_m, axis=0) if 2 * len(plain_m) > len(heights_m) else None,
+        sorties=list_sorties(poses).tolist(),
+        zero_sigma_m=ONE_CAUSE * float(np.median(heights_m or [0.0])),
+        time_s=[pose.time_s for pose in poses],
+    )

@@ -19,17 +19,15 @@ from epitransfer.pipeline.ingest.orientation.global_positioning import FreeNetwo
 from epitransfer.pipeline.ingest.orientation.graph_averaging import ROBUST_SCALE, average_differences
 from epitransfer.pipeline.ingest.orientation.links import Link
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
-from epitransfer.pipeline.ingest.orientation.placement import fit_placement, place_poses
+from epitransfer.pipeline.ingest.orientation.placement import LEAST_SHARE, fit_placement, place_poses
 from epitransfer.pipeline.ingest.orientation.rotation_averaging import LINK_SIGMA_RAD, average_relative_rotations
-from epitransfer.pipeline.ingest.orientation.vertical import NO_PRIORS, VerticalClues, VerticalPriors, level_directions
+from epitransfer.pipeline.ingest.orientation.vertical import NOTHING_STATED, Statements, VerticalClues, level_directions
 from epitransfer.pipeline.ingest.orientation.view_graph import LEAST_SPREAD, link_ends
 from epitransfer.pipeline.refine.nested_dissection import elimination_order
 from epitransfer.pipeline.refine.sparse_cholesky import LinearSystem
 
 # The distance of the scene in a model without a unit. Lengths then read as percent of it.
 FREE_DISTANCE = 100.0
-# Least sigma of a position, as a share of the distance of the scene.
-LEAST_SHARE = 0.01
 _TILT_SIGMA_RAD = np.radians(15.0)
 # Sigma of the length of a baseline in the shape, as a share.
 _LENGTH_SIGMA = 0.2
@@ -62,7 +60,7 @@ def fit_coarse_poses(
     logged: CameraPose,
     sigma_m: float,
     options: OrientationOptions = ALL_RULES,
-    priors: VerticalPriors = NO_PRIORS,
+    stated: Statements = NOTHING_STATED,
     *,
     logged_lengths: bool = False,
     run: Map = map,
@@ -75,10 +73,10 @@ def fit_coarse_poses(
     ends = link_ends(links)
     rotations = average_relative_rotations(links, options)
     shape = position_cameras(links, rotations, options, logged.centre if logged_lengths else None, run)
-    fit = place_poses(shape.poses, logged, links, sigma_m, priors)
+    fit = place_poses(shape.poses, logged, links, sigma_m, stated)
     placed = fit.enu_from_model
     if not fit.scale_sigma < options.largest_scale_sigma:
-        placed = replace(place_poses(shape.poses, logged, links, None, priors).enu_from_model, scale=FREE_DISTANCE)
+        placed = replace(place_poses(shape.poses, logged, links, None, stated).enu_from_model, scale=FREE_DISTANCE)
     everywhere = np.ones(len(logged.centre), np.bool_)
     free = CoarsePoses(placed.poses(shape.poses), shape.fitting, everywhere, 0, placed.scale)
     baseline, votes = np.diff(logged.centre[ends], axis=1)[:, 0], shape.votes
@@ -86,7 +84,7 @@ def fit_coarse_poses(
         return free
     # What repeats gives false links with few matches, and these may be the most. So only strong ones judge the log.
     strong = known & (votes >= np.quantile(votes[known], 0.25, weights=votes[known], method="inverted_cdf"))
-    clues = VerticalClues.of(shape.poses, logged.rotation, links, priors)
+    clues = VerticalClues.of(shape.poses, logged.rotation, links, stated)
     graph, held, distance_m = _PoseGraph.start(links, shape, logged, strong, sigma_m, clues)
     errors, noise_m, least_m = np.zeros(len(links)), np.inf, max(sigma_m, LEAST_SHARE * distance_m)
     for _ in range(_ROUNDS if distance_m > 0.0 else 0):

@@ -19,6 +19,7 @@ from epitransfer.pipeline.core.workers.work import Map
 from epitransfer.pipeline.ingest.orientation.links import LARGEST_ERROR_PX, Link, pixel_size, unit_vectors
 from epitransfer.pipeline.ingest.orientation.tracks import NumberedFeatures, triangulate_tracks
 from epitransfer.pipeline.ingest.orientation.view_graph import label_parts
+from epitransfer.pipeline.refine.flight.focal_length import FreeFocal
 from epitransfer.pipeline.refine.tie_matches import TieMatches
 
 SIGMA_PX = 0.7
@@ -47,7 +48,7 @@ class Reconstruction:
     poses: Mapping[int, FirstPose]  # With the adjusted lenses; by the index of the photo
     links: Sequence[Link]  # Those that fit the poses
     noise_m: Mapping[int, float]  # Sigma of the logged position of each photo that it holds
-    focal_sigmas: Mapping[int, float] = field(default_factory=dict)  # Of the lens of each photo, as a share
+    focals: Mapping[int, FreeFocal] = field(default_factory=dict)  # Of the lens of each photo
     contradicted: frozenset[tuple[int, int]] = frozenset()  # Links whose points a third photo sees elsewhere
     undetermined: Mapping[str, str] = field(default_factory=dict)  # Why a linked frame has no pose, if it has none
     contradicting: float = 0.0  # Share of the links that contradict the logged positions

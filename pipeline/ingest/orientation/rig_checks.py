@@ -79,7 +79,7 @@ def _measure_residuals(pixels: Floats, lens: Camera, ref_from_src: Floats, centr
     return lens.focal_px * np.array([np.median(np.abs(epipolar_sines(ref, src @ turn.T, way))) for turn, way in poses])
 
 
-def fit_boresight(world_from_body: Floats, world_from_camera: Floats) -> Floats | None:
+def fit_boresight(world_from_body: Floats, world_from_camera: Floats, within_rad: float = _RIGID_RAD) -> Floats | None:
     """body_from_camera (3, 3) from attitudes (n, 3, 3); None unless the camera is fixed to the body."""
     each = world_from_body.swapaxes(1, 2) @ world_from_camera
     each = each[np.isfinite(each).all(axis=(1, 2))]
@@ -87,7 +87,7 @@ def fit_boresight(world_from_body: Floats, world_from_camera: Floats) -> Floats 
         return None
     mounts = Rotation.from_matrix(each)
     off_rad = (mounts.mean().inv() * mounts).magnitude()
-    return mounts[off_rad < 2.0 * _RIGID_RAD].mean().as_matrix() if np.median(off_rad) < _RIGID_RAD else None
+    return mounts[off_rad < 2.0 * within_rad].mean().as_matrix() if np.median(off_rad) < within_rad else None
 
 
 def find_up_axis(world_from_body: Floats, cameras: CameraPose) -> Literal["y", "z"] | None:
@@ -116,5 +116,5 @@ def is_y_up(poses: CameraPose) -> bool:
         return False
     rotation = poses.rotation[known]
     clues = VerticalClues.of(CameraPose(rotation, poses.centre[known]), np.full_like(rotation, np.nan), [])
-    with_y, with_z = np.sum(clues.residuals(np.eye(3)[1:]) ** 2, axis=1)
+    with_y, with_z = clues.measure_cost(np.eye(3)[1:])
     return bool(with_y + _CLEARLY_LIKELIER < with_z)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from epitransfer.pipeline.core.flight import Flight
+from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.ingest.orientation.initial_model import make_start, start_reconstruction
 from epitransfer.pipeline.ingest.orientation.model_checks import measure_unfit_share
@@ -20,7 +21,6 @@ from epitransfer.pipeline.ingest.orientation.pose_graph import MISPLACED_SIGMAS
 from epitransfer.pipeline.ingest.orientation.reconstruction import POSITION_SHARE, Reconstruction
 from epitransfer.pipeline.ingest.orientation.view_graph import ViewGraph
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, GUESSED_FOCAL_SIGMA
-from epitransfer.pipeline.refine.flight.focal_length import is_determined
 
 # An unknown focal length is tried at these multiples of its guess. An adjustment bridges the gaps between them.
 _FOCAL_FACTORS = (1.0, 0.7, 1.4, 0.5, 2.0)
@@ -36,6 +36,9 @@ _MOST_DEFEATS = 2
 _TIE = 1.0
 # Up to this share, photos or pairs that a start does not explain are single outliers, and no reason for a rival.
 _FEW_SHARE = 0.15
+# Noise changes from photo to photo by 1.4 times its size. Offsets that change by less than this share may be a bend.
+_SMOOTH_SHARE = 0.7
+_NOISY_DEGREES = 3.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,12 +82,14 @@ def choose_start(graph: ViewGraph, log: Flight) -> Reconstruction:
 
 
 def _score(model: Reconstruction, options: OrientationOptions) -> float:
-    """The strong pairs that a model explains, less the square of its bend in sigmas.
+    """The strong pairs that a model explains, less the cost of its distance from the positions.
 
-    A pair counts if its rays meet, and third photos confirm its points.
+    A pair counts if its rays meet, and third photos confirm its points. The distance follows Student's t, since a
+    receiver may be far noisier than it states.
     """
     n_matches = sum(link.n_matches for link in model.links)
-    return n_matches / options.full_vote_matches - (_measure_bend(model) / POSITION_SHARE) ** 2
+    sigmas = _measure_size(_list_offsets(model)) / POSITION_SHARE
+    return float(n_matches / options.full_vote_matches - _NOISY_DEGREES * np.log1p(sigmas**2 / _NOISY_DEGREES))
 
 
 def _needs_rivals(graph: ViewGraph, free: Reconstruction) -> bool:
@@ -103,7 +108,7 @@ def _propose_rivals(graph: ViewGraph, free: Reconstruction) -> Iterator[_Start]:
     for cameras in _list_other_lenses(graph, free.log):
         if not (rival := _fit_to_positions(graph, _free_focal_lengths(free.log), cameras)):
             continue
-        if not is_determined(np.median(list(rival.model.focal_sigmas.values())), GUESSED_FOCAL_SIGMA):
+        if np.mean([focal.is_determined for focal in rival.model.focals.values()]) <= 0.5:
             # The model would keep whichever focal length was tried.
             return
         yield replace(rival, model=replace(rival.model, log=free.log), keeps_stated_lens=is_unknown)
@@ -155,7 +160,10 @@ def _is_plain(graph: ViewGraph, model: Reconstruction, overruled_share: float = 
     strong = [link for link in graph.list_links() if link.n_matches >= options.full_vote_matches]
     contradicted_share = max(model.contradicting, measure_unfit_share(model, strong, options))
     keeps_positions = _keeps_positions(model, overruled_share, _FEW_SHARE)
-    is_bent = _is_ambiguous(graph) and _measure_bend(model) > POSITION_SHARE
+    offsets = _list_offsets(model)
+    size = _measure_size(offsets)
+    is_smooth = _measure_size(np.diff(offsets, axis=0)) < _SMOOTH_SHARE * size
+    is_bent = size > POSITION_SHARE and (is_smooth or _is_ambiguous(graph))
     return keeps_positions and not is_bent and contradicted_share <= _FEW_SHARE
 
 
@@ -170,11 +178,18 @@ def _is_ambiguous(graph: ViewGraph) -> bool:
     return sum(link.twin is not None for link in graph.links.values()) > _AMBIGUOUS_SHARE * len(graph.links)
 
 
-def _measure_bend(model: Reconstruction) -> float:
-    """The RMS distance of the cameras from the positions that hold them, over that of the scene; 0 if none do."""
-    held = (model.poses.keys() & model.noise_m.keys()) - set(_list_overruled(model))
-    shares = [model.measure_offset(photo, model.poses[photo]) / model.poses[photo].distance_m for photo in held]
-    return float(np.sqrt(np.mean(np.square(shares)))) if shares else 0.0
+def _list_offsets(model: Reconstruction) -> Floats:
+    """(n, 3) of the cameras from their logged positions, over the distance of the scene; without single outliers."""
+    logged = list(model.log.logged_poses.values())
+    outliers = {photo for photo in _list_overruled(model) if model.is_held[photo]}
+    poses = ((pose, logged[photo]) for photo, pose in sorted(model.poses.items()) if photo not in outliers)
+    offsets = np.reshape([(pose.centre - stated.centre) / pose.distance_m for pose, stated in poses], (-1, 3))
+    return np.asarray(offsets[np.isfinite(offsets[:, 0])])
+
+
+def _measure_size(vectors: Floats) -> float:
+    """The root mean square of the lengths of vectors (n, 3); 0 without any."""
+    return float(np.linalg.norm(vectors) / np.sqrt(max(len(vectors), 1)))
 
 
 def _list_overruled(model: Reconstruction) -> list[int]:

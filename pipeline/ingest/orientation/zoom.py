@@ -15,7 +15,7 @@ from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
 from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas, lens_parameters
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import LoggedFlight
-from epitransfer.pipeline.ingest.orientation.first_adjustment import adjust_first_poses, is_nadir
+from epitransfer.pipeline.ingest.orientation.first_adjustment import adjust_poses, is_nadir
 from epitransfer.pipeline.ingest.orientation.lens_changes import LensChange, LensFinding, with_focal_length
 from epitransfer.pipeline.ingest.orientation.links import pixel_size
 from epitransfer.pipeline.ingest.orientation.log_checks import SOURCE
@@ -24,7 +24,7 @@ from epitransfer.pipeline.ingest.orientation.model_adjustment import SETTLED_FOC
 from epitransfer.pipeline.ingest.orientation.model_checks import measure_miss
 from epitransfer.pipeline.ingest.orientation.options import OrientationOptions
 from epitransfer.pipeline.ingest.orientation.parts import stack_poses
-from epitransfer.pipeline.ingest.orientation.pose_graph import LEAST_SHARE
+from epitransfer.pipeline.ingest.orientation.placement import LEAST_SHARE
 from epitransfer.pipeline.ingest.orientation.reconstruction import SIGMA_PX
 from epitransfer.pipeline.ingest.orientation.view_graph import split_parts
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, GUESSED_FOCAL_SIGMA
@@ -170,12 +170,14 @@ def _fit_zooms(
         poses[name] = replace(poses[name], camera=replace(lens, fx=focal_px))
     only_focal = dict.fromkeys(poses, LensSigmas(GUESSED_FOCAL_SIGMA, 0.0, 0.0, 0.0, 0.0))
     for _ in range(_MOST_ADJUSTMENTS):
-        flight = replace(found.flight, first_poses=poses, lens_sigmas=only_focal)
-        poses, sigmas = adjust_first_poses(work, flight, [one.link for one in found.links], noise_m, options)
+        cameras = {**found.flight.cameras, **{name: pose.camera for name, pose in poses.items()}}
+        flight = replace(found.flight, first_poses=poses, cameras=cameras, lens_sigmas=only_focal)
+        adjusted = adjust_poses(work, flight, [one.link for one in found.links], noise_m)
+        poses = adjusted.poses
         before_px, focals_px = focals_px, np.array([poses[name].camera.fx for name in names])
         if np.abs(focals_px / before_px - 1.0).max() < SETTLED_FOCAL:
             break
-    shares = np.array([sigmas[name] for name in names])
+    shares = np.array([adjusted.focals[name].sigma for name in names])
     return poses, label_zooms(np.log(focals_px), shares, np.log(options.zoom_factor))
 
 

@@ -16,10 +16,10 @@ from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS
 from epitransfer.pipeline.core.geometry.poses import PoseCovariances
-from epitransfer.pipeline.core.geometry.significance import OPEN_HEADING_RAD
+from epitransfer.pipeline.core.geometry.significance import OPEN_HEADING_RAD, RIVAL_SHARE
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from epitransfer.pipeline.refine.flight.bundle_problem import BundleProblem
-from epitransfer.pipeline.refine.flight.focal_length import TAG_SIGMA, is_determined
+from epitransfer.pipeline.refine.flight.focal_length import FREE_SIGMA, TAG_SIGMA, FocalBelief, FreeFocal, is_determined
 from epitransfer.pipeline.refine.flight.network import TINY, AdjustmentState
 from epitransfer.pipeline.refine.flight.systematic_errors import BORESIGHT, DRIFTS
 from epitransfer.pipeline.refine.sparse_cholesky import Covariances, LinearSystem
@@ -62,6 +62,42 @@ def choose_inflation(problem: BundleProblem) -> float:
     return (
         float(np.clip(photos, options.least_inflation, options.most_inflation)) if problem.lenses.sigma.any() else 1.0
     )
+
+
+def estimate_focals(free: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> list[FreeFocal]:
+    """The focal length of each camera, one linear step away from the state. One that is no unknown is exact."""
+    step, covariances = free.step_with_covariances(state, of_matches)
+    lenses = free.lenses
+    changes, variances = np.zeros((2, len(lenses.sigma)))
+    changes[lenses.unknown] = step[free.key_of_lens]
+    variances[lenses.unknown] = np.diag(covariances.block(free.key_of_lens)) * count_surplus(free)
+    focals = []
+    for k, camera in enumerate(lenses.cameras):
+        place = len(LENS_PARAMETERS) * k
+        factor = 1.0 + state.lens[place]
+        focal_px = camera.fx * factor * np.exp(np.clip(changes[place] / factor, -1.0, 1.0))
+        focals.append(FreeFocal(float(focal_px), float(np.sqrt(variances[place]) / factor)))
+    return focals
+
+
+def doubt_focal_lengths(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> BundleProblem:
+    """The problem in which a given focal length counts as a guess if the matches show a rival.
+
+    These matches are far more accurate than those with which the orientation has asked the same.
+    """
+    lenses = problem.lenses
+    places = len(LENS_PARAMETERS) * np.flatnonzero(lenses.focal_sigmas)
+    sigma = lenses.sigma.copy()
+    sigma[places] = FREE_SIGMA
+    free = replace(problem, lenses=replace(lenses, sigma=sigma), held=False, inflation=problem.options.most_inflation)
+    focals = estimate_focals(free, state, of_matches) if len(places) else []
+    sigma = lenses.sigma.copy()
+    for place in places:
+        k = place // len(LENS_PARAMETERS)
+        belief = FocalBelief.of(lenses.cameras[k], max(sigma[place], TAG_SIGMA)).observe_photos(focals[k])
+        if focals[k].is_determined and belief.doubt > RIVAL_SHARE:
+            sigma[place] = max(sigma[place], GUESSED_FOCAL_SIGMA, belief.measure_sigma(belief.stated_px))
+    return replace(problem, lenses=replace(lenses, sigma=sigma))
 
 
 def find_open_focal_lengths(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> Bools:

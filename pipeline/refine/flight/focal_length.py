@@ -1,22 +1,152 @@
-"""Decides whether photos determine a focal length. The orientation, the adjustment and the verdict all ask here.
+"""Decides what is known of a focal length. The orientation, the adjustment and the verdict all ask here.
 
 If all photos look one way from one distance, a longer lens and a deeper scene give the same pixels. A tenth of a pixel
 of unmodelled distortion then decides where a free focal length ends, so it must stay as given.
+
+A stated focal length may be a blunder, so its posterior may have two modes. It is computed on a grid, by Bayes' rule.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 import numpy as np
 from numpy.typing import ArrayLike
 
-from epitransfer.pipeline.core.geometry.arrays import Bools
+from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
+from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS, Camera, lens_parameters
+from epitransfer.pipeline.core.geometry.significance import RIVAL_SHARE, SYSTEMATIC_SIGMAS, sigma_from_reach
+from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA, guess_focal_px
 
 # Sigma of the focal length in an EXIF tag, as a share.
 TAG_SIGMA = 0.04
+# Sigma of the prior of a focal length that is set free.
+FREE_SIGMA = 1.0
 # Photos determine a lens parameter if they leave less than this share of its prior sigma.
 DETERMINED_SHARE = 0.4
+# The logarithms of all focal lengths that are tried, over the long side of the image: 7 to 350 mm on 35 mm film.
+_GRID = np.linspace(np.log(0.2), np.log(10.0), 800)
+# The logarithms of true focal lengths scatter by the first value about the usual one, and false ones by the second.
+_TRUE_SCATTER, _FALSE_SCATTER = 0.4, 0.7
+# The share of tags that are blunders, and that of calibrations.
+_FALSE_TAGS, _FALSE_CALIBRATIONS = 0.1, 0.005
+# Half of all blunders are a crop of the sensor, with this sigma.
+_CROP_SIGMA = 0.15
+# The usual distortion over the radius: that of any lens, plus a factor times the squared tangent of its half angle.
+_LEAST_DISTORTION, _WIDE_DISTORTION = 0.007, 0.04
+# It is measured at this share of the way to the corner, where matches still show it.
+_MEASURED_RADIUS = 0.8
+_RADIAL = np.isin(LENS_PARAMETERS, ("k1", "k2", "k3"))
+_WITHIN_ONE_SIGMA = 0.683
+# A calibration has at most this sigma. The grid resolves no smaller one.
+_CALIBRATED_SIGMA = 0.01
+# The noise of the poses passes for turns. So even photos that do not show a focal length claim this sigma for it.
+_SPURIOUS_SIGMA = DETERMINED_SHARE * GUESSED_FOCAL_SIGMA
 
 
 def is_determined(sigma: ArrayLike, prior_sigma: ArrayLike, share: float = DETERMINED_SHARE) -> Bools:
     """Whether photos determine lens parameters, from their sigmas after and before an adjustment that frees them."""
     return np.less(sigma, np.multiply(share, prior_sigma))
+
+
+def student_density(error: Floats | float, scale: Floats | float, degrees: float = 2.0) -> Floats:
+    """The density of Student's t. Its factor is that of two degrees of freedom, which others exceed by little."""
+    return np.asarray((1.0 + (error / scale) ** 2 / degrees) ** (-0.5 * (degrees + 1.0)) / (np.sqrt(8.0) * scale))
+
+
+def normal_density(error: Floats, sigma: float) -> Floats:
+    """The density of the normal distribution."""
+    return np.asarray(np.exp(-0.5 * (error / sigma) ** 2) / (np.sqrt(2.0 * np.pi) * sigma))
+
+
+@dataclass(frozen=True, slots=True)
+class FreeFocal:
+    """What an adjustment gives for a focal length if that is free."""
+
+    focal_px: float
+    sigma: float  # As a share
+
+    @property
+    def is_determined(self) -> bool:
+        """Whether the photos show it at all."""
+        return self.sigma < _SPURIOUS_SIGMA
+
+
+@dataclass(frozen=True, slots=True)
+class FocalBelief:
+    """How likely each focal length of one camera is."""
+
+    focals_px: Floats  # (g,) the values of fx that are tried
+    probabilities: Floats  # (g,)
+    stated_px: float
+    stated_sigma: float  # As a share
+
+    @classmethod
+    def of(cls, stated: Camera, sigma: float) -> FocalBelief:
+        """From the lenses that exist, and a stated value unless that is a guess."""
+        focals_px = max(stated.width, stated.height) * np.exp(_GRID)
+        usual_px = guess_focal_px(stated)
+        density = student_density(np.log(focals_px / usual_px), _TRUE_SCATTER)
+        blunder_share = _FALSE_TAGS if sigma > _CALIBRATED_SIGMA else _FALSE_CALIBRATIONS
+        sigma = max(sigma, _CALIBRATED_SIGMA)
+        if sigma < GUESSED_FOCAL_SIGMA:
+            error = np.log(focals_px / stated.fx)
+            of_crop = normal_density(error, np.hypot(sigma, _CROP_SIGMA))
+            of_any_value = student_density(np.log(stated.fx / usual_px), _FALSE_SCATTER)
+            of_blunder = 0.5 * (of_crop + of_any_value)
+            density = density * ((1.0 - blunder_share) * normal_density(error, sigma) + blunder_share * of_blunder)
+        return cls(focals_px, density / density.sum(), stated.fx, sigma)
+
+    def observe(self, likelihood: Floats) -> FocalBelief:
+        """The belief after evidence that has this likelihood (g,) for each focal length."""
+        density = self.probabilities * likelihood
+        return FocalBelief(self.focals_px, density / density.sum(), self.stated_px, self.stated_sigma)
+
+    def observe_photos(self, free: FreeFocal | None) -> FocalBelief:
+        """The belief after an adjustment, if there was one."""
+        if not (free and free.is_determined):
+            return self
+        information = free.sigma**-2.0 - _SPURIOUS_SIGMA**-2.0
+        scale = max(information**-0.5, _CALIBRATED_SIGMA)
+        return self.observe(student_density(np.log(self.focals_px / free.focal_px), scale, degrees=12.0))
+
+    def observe_distortion(self, adjusted: Camera) -> FocalBelief:
+        """The belief after an adjustment has found this distortion. Only wide lenses have a strong one."""
+        if adjusted.model == "fisheye":
+            return self
+        radius_px = 0.5 * np.hypot(adjusted.width, adjusted.height)
+        square = (_MEASURED_RADIUS * radius_px / adjusted.fx) ** 2
+        share = float(lens_parameters(adjusted)[_RADIAL] @ square ** np.arange(1, 4))
+        usual = _LEAST_DISTORTION + _WIDE_DISTORTION * (radius_px / self.focals_px) ** 2
+        return self.observe(student_density(share, usual, degrees=4.0))
+
+    @property
+    def likeliest_px(self) -> float:
+        """The median; without the stated value if that is refuted."""
+        return self._find_median(self.probabilities * (self._is_far if self.is_refuted else 1.0))
+
+    def _find_median(self, weights: Floats) -> float:
+        return float(np.interp(0.5 * weights.sum(), np.cumsum(weights) - 0.5 * weights, self.focals_px))
+
+    @property
+    def doubt(self) -> float:
+        """The probability that the stated value is off by more than its sigma allows."""
+        return float(self.probabilities[self._is_far].sum())
+
+    @property
+    def _is_far(self) -> Bools:
+        return np.asarray(np.abs(np.log(self.focals_px / self.stated_px)) > SYSTEMATIC_SIGMAS * self.stated_sigma)
+
+    @property
+    def is_refuted(self) -> bool:
+        """Whether the stated value is more likely wrong than right."""
+        return self.doubt > 0.5
+
+    def measure_sigma(self, focal_px: float) -> float:
+        """The sigma of a value, as a share. It spans the stated value and its rival, unless one is ruled out."""
+        errors = np.abs(np.log(self.focals_px / focal_px))
+        sigma = float(np.quantile(errors, _WITHIN_ONE_SIGMA, weights=self.probabilities, method="inverted_cdf"))
+        if self.stated_sigma >= GUESSED_FOCAL_SIGMA or not RIVAL_SHARE < self.doubt < 1.0 - RIVAL_SHARE:
+            return sigma
+        of_rival = self.probabilities * (self._is_far != self.is_refuted)
+        return max(sigma, sigma_from_reach(float(np.quantile(errors, 0.5, weights=of_rival, method="inverted_cdf"))))

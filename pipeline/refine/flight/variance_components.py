@@ -9,6 +9,7 @@ import numpy as np
 from epitransfer.pipeline.refine.flight.bundle_problem import ROUGH_GAIN, BundleProblem
 from epitransfer.pipeline.refine.flight.error_model import (
     choose_inflation,
+    doubt_focal_lengths,
     find_open_boresight,
     find_open_focal_lengths,
 )
@@ -59,6 +60,8 @@ def solve_rounds(
     for _ in range(_ROUGH_ROUNDS):
         before = problem
         of_matches = problem.solve(state, scale, known=of_matches, least_gain=ROUGH_GAIN * problem.n_frames)
+        if scale > ROBUST_SCALE:
+            problem = doubt_focal_lengths(problem, state, of_matches)
         scale = ROBUST_SCALE
         problem, change = _estimate_weights(problem, state, of_matches)
         if steps:

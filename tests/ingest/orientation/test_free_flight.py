@@ -15,7 +15,7 @@ from epitransfer.pipeline.core.geometry.poses import CameraPose, MeasuredPose
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
 from epitransfer.pipeline.ingest.orientation.lens_changes import apply_lens_changes
-from epitransfer.pipeline.ingest.orientation.lens_revision import check_baseline
+from epitransfer.pipeline.ingest.orientation.revision import check_baseline
 from epitransfer.pipeline.ingest.orientation.links import LinkFeatures
 from epitransfer.pipeline.ingest.orientation.log_checks import judge_log
 from epitransfer.pipeline.ingest.orientation.model import orient_photos

@@ -13,7 +13,7 @@ from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
 from epitransfer.pipeline.ingest.orientation import model_adjustment
 from epitransfer.pipeline.ingest.orientation.lens_checks import KnownScale
-from epitransfer.pipeline.ingest.orientation.lens_revision import reconstruct, revise_lenses
+from epitransfer.pipeline.ingest.orientation.revision import reconstruct, revise_lenses
 from epitransfer.pipeline.ingest.orientation.links import LinkFeatures
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES
 from epitransfer.pipeline.ingest.orientation.view_graph import ViewGraph

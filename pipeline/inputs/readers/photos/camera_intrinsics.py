@@ -87,6 +87,7 @@ class CameraCalibration:
     states_readout: bool = False  # Whether a calibration file gives the readout time, instead of the tags
     # What a file or a log states, before its binning and region of interest. None for tags, and once it is checked.
     stated: StatedCamera | None = field(default=None, repr=False)
+    overruled: CameraCalibration | None = field(default=None, repr=False)  # The same before photos changed its fx
 
     @property
     def is_guess(self) -> bool:
@@ -113,7 +114,7 @@ _NOMINAL_FISHEYE = (0.2, 0.002, 0.02, 0.08)
 _NOMINAL_VIDEO = (0.12, *_NOMINAL[1:])
 _GUESSED = (0.5, 0.0002, 0.02, 0.08)
 DOUBTFUL_FOCAL_SIGMA = 0.2
-"""From this `LensSigmas.focal` on, the height above take-off may overrule the focal length."""
+"""From this `LensSigmas.focal` on, a flying height that the user states replaces the focal length."""
 GUESSED_FOCAL_SIGMA = 0.25
 """From this `LensSigmas.focal` on, the focal length is only a start for finding it from the photos."""
 
@@ -122,6 +123,18 @@ def _lens_sigmas(camera: Camera, shares: tuple[float, float, float, float]) -> L
     focal, aspect, centre, distortion = shares
     width = max(camera.width, camera.height)
     return LensSigmas(focal, aspect, centre * width, distortion * width, _SIGMA_UNKNOWN_READOUT_S)
+
+
+def guess_focal_px(camera: Camera) -> float:
+    """The focal length of a usual lens with this model and image size."""
+    return max(camera.width, camera.height) * (_GUESSED_FISHEYE_FOCAL if camera.model == "fisheye" else _GUESSED_FOCAL)
+
+
+def distrust_lens(found: CameraCalibration) -> CameraCalibration:
+    """The camera whose principal point, distortion and readout time are no surer than a guess."""
+    guessed = _lens_sigmas(found.camera, _GUESSED)
+    sigmas = LensSigmas(**{name: max(sigma, getattr(guessed, name)) for name, sigma in asdict(found.sigmas).items()})
+    return replace(found, sigmas=replace(sigmas, focal=found.sigmas.focal))
 
 
 def camera_from_tags(

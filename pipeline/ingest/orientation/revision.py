@@ -1,4 +1,4 @@
-"""Orients a flight, tests its lenses against the result, and orients it again with each lens that has changed."""
+"""Orients a flight, tests what its files state against the result, and goes on from there with what has changed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
-from epitransfer.pipeline.ingest.orientation.lens_changes import LensChange, apply_lens_changes
+from epitransfer.pipeline.ingest.orientation.lens_changes import LensChange, LensFinding, apply_lens_changes
 from epitransfer.pipeline.ingest.orientation.lens_checks import (
     KnownScale,
     check_lens_models,
@@ -30,9 +30,16 @@ from epitransfer.pipeline.ingest.orientation.model import (
     fit_model,
     orient_again,
     orient_photos,
+    place_model,
 )
 from epitransfer.pipeline.ingest.orientation.options import OrientationOptions
 from epitransfer.pipeline.ingest.orientation.parts import NOT_MOVED, has_pose, stack_poses
+from epitransfer.pipeline.ingest.orientation.sortie_errors import (
+    correct_boresights,
+    describe_steps,
+    find_boresights,
+    level_sorties,
+)
 from epitransfer.pipeline.ingest.orientation.view_graph import ViewGraph
 from epitransfer.pipeline.ingest.orientation.zoom import find_zooms
 
@@ -50,9 +57,10 @@ LENS_ROUNDS = 2
 class OrientedFlight:
     """A flight, and what its photos say."""
 
-    log: LoggedFlight  # With the changed lenses
+    log: LoggedFlight  # With the changed lenses, and without the blunders of its sorties
     oriented: OrientedModel
     lens_changes: Sequence[LensChange]
+    warnings: Sequence[str] = ()  # Of these blunders
 
     @property
     def found(self) -> Orientation:
@@ -75,25 +83,49 @@ def reconstruct(work: Work, log: LoggedFlight, options: OrientationOptions) -> O
     changes, first_guess = _try_lenses(work, log, options)
     log = apply_lens_changes(log, changes)
     lenses = list(first_guess.to_flight().cameras.values())
-    oriented = orient_photos(work, log.to_flight(), options, lenses)
+    oriented = orient_photos(work, log.to_flight(), options, lenses, is_levelled=False)
+    warnings = []
+    if steps_m := oriented.result.height_steps_m:
+        warnings = list(describe_steps(log, steps_m))
+        log = level_sorties(log, steps_m)
+        oriented = orient_photos(work, log.to_flight(), options, lenses)
     check_baseline(log.frames, oriented.result)
-    model = OrientedFlight(log, oriented, changes)
+    model = OrientedFlight(log, oriented, changes, warnings)
     model = _adopt(model, find_turned_photos(model.log, judge_log(model.found, options)))
     return _adopt(model, find_zooms(work, model.log, model.found, options))
 
 
 def revise_lenses(model: OrientedFlight, scale: KnownScale) -> OrientedFlight:
-    """Replaces the lenses that are guessed or clearly wrong."""
+    """Replaces the lenses that are guessed or refuted."""
     return _adopt(model, check_lenses(model.log, model.found, scale, model.options))
 
 
-def _adopt(model: OrientedFlight, changes: Sequence[LensChange]) -> OrientedFlight:
-    if not changes:
+def revise_mount(model: OrientedFlight, lever_arm_m: tuple[float, ...]) -> OrientedFlight:
+    """Corrects the stated mount in each sortie whose photos contradict it."""
+    found = model.found
+    whole = model.oriented.model
+    if whole and found.is_log_kept and any(frame.tags.mount_rad for frame in model.log.frames):
+        # Short baselines fit any mount, so the log may have been kept. Their whole model does not.
+        found = place_model(model.oriented.graph.context, whole, model.options)
+    if not (boresights := find_boresights(found.flight, is_log_kept=model.found.is_log_kept)):
         return model
-    log = apply_lens_changes(model.log, changes)
+    warnings = dict.fromkeys(filter(None, (one.describe(lever_arm_m) for one in boresights.values())))
+    return _orient_again(
+        replace(model, warnings=[*model.warnings, *warnings]), correct_boresights(model.log, boresights)
+    )
+
+
+def _adopt(model: OrientedFlight, changes: Sequence[LensChange]) -> OrientedFlight:
+    model = replace(model, lens_changes=[*model.lens_changes, *changes])
+    if all(change.finding is LensFinding.FOCAL_SIGMA for change in changes):
+        return model
+    return _orient_again(model, apply_lens_changes(model.log, changes))
+
+
+def _orient_again(model: OrientedFlight, log: LoggedFlight) -> OrientedFlight:
     oriented = orient_again(model.oriented, log.to_flight())
     check_baseline(log.frames, oriented.result)
-    return OrientedFlight(log, oriented, [*model.lens_changes, *changes])
+    return replace(model, log=log, oriented=oriented)
 
 
 def _try_lenses(work: Work, log: LoggedFlight, options: OrientationOptions) -> tuple[list[LensChange], LoggedFlight]:

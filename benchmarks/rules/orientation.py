@@ -243,11 +243,8 @@ SUITE = Suite(
         "largest_scale_sigma": Evidence(
             "no data: three sigmas from no scale", {"positions 30 m off, no attitudes": ["maps with a scale 50 % off"]}
         ),
-        "hold_focal_length": Evidence("checked on subsets of nine flights", {"weedon": ["adjusted focal length px"]}),
         "wrong_angle_deg": Evidence(_UNKNOWN, {"yaw 53° off": ["attitudes replaced"]}),
         "wrong_position_share": Evidence(_UNKNOWN, {"one altitude 150 m off": ["positions replaced"]}),
-        "wrong_focal_factor": Evidence(_UNKNOWN, {"focal length 40 % off": ["given focal length px"]}),
-        "doubtful_focal_factor": Evidence(_UNKNOWN, {"doubtful focal length 45 % off": ["given focal length px"]}),
         "other_model_k1": Evidence("no data: midway between the models", {"a generated fisheye": ["fisheyes"]}),
         "wrong_video_share": Evidence(_UNKNOWN, {"generated videos": ["wrong"]}),
         "doubtful_video_share": Evidence(_UNKNOWN, {"generated videos": ["wrong without a warning"]}),

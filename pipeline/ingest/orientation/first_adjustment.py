@@ -121,7 +121,8 @@ def _with_sigmas(problem: BundleProblem, sigma: Floats, focal_sigmas: Floats | f
 
 
 def _is_suspect(free: FreeFocal, fixed: Camera) -> bool:
-    return bool(abs(np.log(free.focal_px / fixed.fx)) > max(_SUSPECT_SIGMAS * free.sigma, 2.0 * TAG_SIGMA))
+    limit = max(_SUSPECT_SIGMAS * np.hypot(free.sigma, free.bias), 2.0 * TAG_SIGMA)
+    return bool(abs(np.log(free.focal_px / fixed.fx)) > limit)
 
 
 def _choose_prior(given: Camera, sigma: float, free: FreeFocal, change: float) -> float:

@@ -20,8 +20,8 @@ from epitransfer.pipeline.refine.flight.focal_length import TAG_SIGMA, normal_de
 
 # The ground differs from the take-off point by this height, m: that may be on a rim, a roof, or in a valley.
 _RELIEF_M = 12.0
-# Woods and hills add this share of the flying height.
-_RELIEF_SHARE = 0.15
+# Woods and hills add these shares of the flying height. Pilots take off from high places, and avoid higher ground.
+_HIGHER_SHARE, _LOWER_SHARE = 0.18, 0.3
 # The ground is below trees and roofs: this share of the points is higher.
 _ABOVE_GROUND = 0.9
 # The sigma of a pitch from a gimbal, rad, and the share that are blunders; then those of a mount that the user types.
@@ -71,12 +71,11 @@ class AxialStretch:
                 heights_m.append(height_m)
         if not drops_m:
             return np.ones(len(self.focals_px))
-        ratios = np.median(np.array(drops_m) / np.array(heights_m)[:, None], axis=0)
+        errors = np.log(np.median(np.array(drops_m) / np.array(heights_m)[:, None], axis=0))
         if known_m:
-            return student_density(np.log(ratios), TAG_SIGMA, degrees=6.0)
-        relief = float(np.hypot(_RELIEF_M / np.median(heights_m), _RELIEF_SHARE))
-        # A stretch changes the logarithm of a depth, so the density is that of the logarithm.
-        return np.asarray(ratios * student_density(ratios - 1.0, relief, degrees=3.0))
+            return student_density(errors, TAG_SIGMA, degrees=6.0)
+        relief = np.hypot(_RELIEF_M / np.median(heights_m), np.where(errors < 0.0, _HIGHER_SHARE, _LOWER_SHARE))
+        return student_density(errors / relief, 1.0, degrees=3.0)
 
     def weigh_pitch(self) -> Floats:
         """(g,) likelihood of the stated angles between the optical axis and the vertical."""

@@ -146,7 +146,7 @@ def check_lens_models(log: LoggedFlight, found: Orientation, options: Orientatio
 
 def find_guessed_focal_lengths(log: LoggedFlight, found: Orientation) -> list[LensChange]:
     """Those that the matches alone determine."""
-    guessed = (lens for lens in _list_oriented_lenses(log, found) if lens.given.is_guess and not lens.is_nadir)
+    guessed = (lens for lens in _list_oriented_lenses(log, found) if lens.given.is_guess)
     determined = (lens for lens in guessed if lens.free_focal and lens.free_focal.is_determined)
     return [_replace_focal_length(lens, lens.adjusted.fx, _FOUND_SIGMA, SOURCE) for lens in determined]
 
@@ -184,15 +184,12 @@ def _check_focal_length(lens: _OrientedLens, scale: KnownScale) -> LensChange | 
     """The stated focal length stays unless it is refuted, or far less sure than the evidence."""
     stated = lens.stated
     belief = lens.weigh(scale)
-    if lens.free_focal and lens.free_focal.is_determined:
-        source, least_sigma = SOURCE, _FOUND_SIGMA
-    elif scale.above_ground_m and lens.follows_height:
-        source, least_sigma = "pair.above_ground_m", TAG_SIGMA
-    else:
-        source, least_sigma = "the height above take-off" if lens.is_nadir else "the log", _FOUND_SIGMA
+    source, least_sigma = _name_evidence(lens, scale)
     sigma = max(belief.measure_sigma(belief.likeliest_px), least_sigma)
     is_narrowed = sigma < _NARROWED_SHARE * lens.prior.measure_sigma(stated.camera.fx)
-    if belief.is_refuted or (lens.is_doubtful and is_narrowed):
+    # The adjustment corrects a doubtful value by the matches, but it knows no flying height.
+    needs_value = stated.is_guess or (lens.is_doubtful and source != SOURCE)
+    if belief.is_refuted or (needs_value and is_narrowed):
         return _replace_focal_length(lens, belief.likeliest_px, sigma, source)
     # From straight above, a guess scales the depths, and leaves the plan as it is.
     if stated.is_guess and not (lens.is_nadir and all(frame.has_position for frame in lens.frames)):
@@ -201,6 +198,16 @@ def _check_focal_length(lens: _OrientedLens, scale: KnownScale) -> LensChange | 
     if lens.given.overruled:
         return LensChange(LensFinding.STATED_FOCAL, lens.camera_id, {lens.camera_id: stated}, final_sigma=sigma)
     return LensChange(LensFinding.FOCAL_SIGMA, lens.camera_id, final_sigma=sigma) if sigma else None
+
+
+def _name_evidence(lens: _OrientedLens, scale: KnownScale) -> tuple[str, float]:
+    """The strongest source of a focal length, and its least sigma."""
+    if not (lens.free_focal and lens.free_focal.is_determined):
+        if scale.above_ground_m and lens.follows_height:
+            return "pair.above_ground_m", TAG_SIGMA
+        if lens.is_nadir and any(lens.found.flight.photo_tags[frame.frame_id].above_takeoff_m for frame in lens.frames):
+            return "the height above take-off", _FOUND_SIGMA
+    return SOURCE, _FOUND_SIGMA
 
 
 def _replace_focal_length(lens: _OrientedLens, focal_px: float, sigma: float, source: str) -> LensChange:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
 
 from epitransfer.pipeline.core.errors import MissingInformationError
 from epitransfer.pipeline.core.facts import OverruledPoses, require
+from epitransfer.pipeline.core.flight import select
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.geometry.rotations import (
@@ -81,6 +82,8 @@ def check_positions(found: Orientation, source: PositionSource, options: Orienta
     is_placed = support.role is LogRole.PLACEMENT and require(found.loose).misfit < _MOST_MISFIT
     is_noisy_list = source is PositionSource.LIST and is_placed
     if not (is_near or is_noisy_list):
+        if first:
+            _check_parallax(found, shares)
         raise MissingInformationError(
             "E-ORIENT-01",
             "the logged positions do not belong to these photos",
@@ -88,6 +91,28 @@ def check_positions(found: Orientation, source: PositionSource, options: Orienta
             expected="the positions at which the photos were taken",
             hint="use the log of this flight, or none; if it is the right one, set the camera's clock: "
             "ingest.clock_offset_s",
+        )
+
+
+def _check_parallax(found: Orientation, shares: Sequence[float]) -> None:
+    """Raises an error if most photos fit their positions, and most others stand still while their log moves on.
+
+    `shares` are the offsets of the first poses from the log, over the distance of the scene.
+    """
+    first = found.flight.first_poses
+    is_far = np.array(shares) > _FAR_SHARE
+    both = first, select(found.flight.logged_poses, first)
+    found_m, logged_m = (np.linalg.norm(np.gradient(stack_poses(poses).centre, axis=0), axis=1) for poses in both)
+    is_still = is_far & (found_m < _FAR_SHARE * logged_m)
+    if np.mean(is_far) < 0.5 and 2 * is_still.sum() > is_far.sum():
+        raise MissingInformationError(
+            "E-ORIENT-05",
+            "the matches of some photos show no parallax",
+            where=list(first)[int(np.argmax(is_still))],
+            found=f"most photos fit the log, but {is_still.sum()} stand still while it moves on: their matches lie on "
+            "clouds, or on traffic and parts of the vehicle that move along",
+            expected="matches on the ground and on what stands on it",
+            hint="mask the sky, the traffic and the vehicle: --set ingest.masks=FILE",
         )
 
 
@@ -140,6 +165,8 @@ def _describe_mount(up: Floats) -> str:
     """The setting for a camera that sees this vertical (3,) on its axes."""
     pitch_deg = np.degrees(np.arctan2(up[2], np.hypot(up[0], up[1])))
     roll_deg = np.degrees(np.arctan2(-up[0], -up[1]))
+    if up[2] < -np.cos(WRONG_RAD):
+        return "--set 'ingest.mount={pitch_deg=-90}'"
     return f"--set 'ingest.mount={{pitch_deg={round(pitch_deg)}, roll_deg={round(roll_deg)}}}'"
 
 

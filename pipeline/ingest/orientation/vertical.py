@@ -29,14 +29,14 @@ _SIDE = np.radians(4.0), 9.0  # The rows of the image are level, as on a gimbal,
 _STEADY_ROLL = 1.0, 18.0  # A stabilised camera keeps its roll while it turns; its errors are in sigmas already
 _NADIR = np.radians(2.0), 4.0  # A steady camera that faces the ground looks straight down
 _GROUND = np.radians(6.0), 4.0  # A flat scene is level ground, or else a wall
-_PATH = np.radians(3.0), 4.0  # The camera keeps its height
+_PATH = np.radians(3.0), 6.0  # The camera keeps its height
 _UPRIGHT = np.radians(20.0), 1.0  # If nothing else is known, it looks ahead
 _RIGHT_WAY_UP = np.radians(4.0), 18.0  # The top of the image is not its lower side, unless a stated tilt says so
 _EDGES_COST = 12.0  # Edges that meet near the vertical are vertical; they have a sigma of their own
 # These two have their sigmas in metres. They cost nothing in a small scene, or above ordinary ground.
 _STEEP = 10.0, 14.0  # Walls and ceilings are small: a large plane is no steeper than `_HILLSIDE_RAD`
 _OVERHEAD = 10.0, 9.0  # The scene is not far above the camera, and below it by `_LEAST_DROP` of its flying height
-_HILLSIDE_RAD, _LEAST_DROP = np.radians(30.0), 0.4
+_HILLSIDE_RAD, _LEAST_DROP = np.radians(25.0), 0.4
 _WALL_COST = 2.0
 # The pixels may be turned against the gravity and against the log: by 0 to 3 quarter turns, at these costs.
 _TURNS = rotation_from_vector(np.outer(np.arange(4), (0.0, 0.0, 0.5 * np.pi)))
@@ -164,7 +164,7 @@ class VerticalClues:
         cosines = (up @ self.normals.T)[..., None]
         as_ground = _limit(_GROUND, is_flat * (up[..., None, :] - self.normals))
         as_wall = _limit(_GROUND, cosines * self.normals)
-        too_steep_m = is_flat * self.distance_m * np.maximum(np.cos(_HILLSIDE_RAD) - cosines, 0.0)
+        too_steep_m = is_flat * self.distance_m * np.maximum(np.arccos(cosines.clip(-1.0, 1.0)) - _HILLSIDE_RAD, 0.0)
         highest_m = np.where(self.flying_heights_m > 0.0, -_LEAST_DROP * self.flying_heights_m, _OVERHEAD[0])
         too_high_m = np.maximum(self.distance_m * up @ self.middles.T - highest_m, 0.0) * bool(self.unit_m)
         parts = [

@@ -26,6 +26,8 @@ FREE_SIGMA = 1.0
 DETERMINED_SHARE = 0.4
 # The logarithms of all focal lengths that are tried, over the long side of the image: 7 to 350 mm on 35 mm film.
 _GRID = np.linspace(np.log(0.2), np.log(10.0), 800)
+# No lens is shorter than this share of a usual one of its model.
+SHORTEST_SHARE = 0.35
 # The logarithms of true focal lengths scatter by the first value about the usual one, and false ones by the second.
 _TRUE_SCATTER, _FALSE_SCATTER = 0.4, 0.7
 # The share of tags that are blunders, and that of calibrations.
@@ -37,11 +39,17 @@ _LEAST_DISTORTION, _WIDE_DISTORTION = 0.007, 0.04
 # It is measured at this share of the way to the corner, where matches still show it.
 _MEASURED_RADIUS = 0.8
 _RADIAL = np.isin(LENS_PARAMETERS, ("k1", "k2", "k3"))
+# A focal length whose logarithm differs by more is that of another lens, however unsure the stated one is.
+_FAR = 0.45
 _WITHIN_ONE_SIGMA = 0.683
 # A calibration has at most this sigma. The grid resolves no smaller one.
 _CALIBRATED_SIGMA = 0.01
 # The noise of the poses passes for turns. So even photos that do not show a focal length claim this sigma for it.
 _SPURIOUS_SIGMA = DETERMINED_SHARE * GUESSED_FOCAL_SIGMA
+# Wind, heat and a rolling shutter move the free focal length of a steady camera that looks down by this sigma.
+_NADIR_BIAS = 0.4
+# A camera is steady if its axis tilts by less than the first angle, and looks down within the second.
+_STEADY_RAD, _DOWNWARD_RAD = np.radians(2.0), np.radians(25.0)
 
 
 def is_determined(sigma: ArrayLike, prior_sigma: ArrayLike, share: float = DETERMINED_SHARE) -> Bools:
@@ -64,12 +72,23 @@ class FreeFocal:
     """What an adjustment gives for a focal length if that is free."""
 
     focal_px: float
-    sigma: float  # As a share
+    sigma: float  # As a share; infinite if no lens has that value
+    bias: float = 0.0  # Sigma of an error that does not show in `sigma`, and that more photos do not lessen
 
     @property
     def is_determined(self) -> bool:
-        """Whether the photos show it at all."""
-        return self.sigma < _SPURIOUS_SIGMA
+        """Whether the photos alone give it."""
+        return bool(np.hypot(self.sigma, self.bias) < _SPURIOUS_SIGMA)
+
+
+def measure_bias(rotations: Floats) -> float:
+    """`FreeFocal.bias` of some cameras (n, 3, 3). From straight above, only their tilts show the focal length."""
+    axes = rotations[:, :, 2]
+    mean_axis = axes.mean(axis=0)
+    if -mean_axis[2] < np.cos(_DOWNWARD_RAD):
+        return 0.0
+    tilt_rad = np.sqrt(np.mean(np.sum((axes - mean_axis) ** 2, axis=1)))
+    return float(_NADIR_BIAS * (_STEADY_RAD / max(tilt_rad, _STEADY_RAD)) ** 2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,10 +123,10 @@ class FocalBelief:
 
     def observe_photos(self, free: FreeFocal | None) -> FocalBelief:
         """The belief after an adjustment, if there was one."""
-        if not (free and free.is_determined):
+        if not (free and free.sigma < _SPURIOUS_SIGMA):
             return self
         information = free.sigma**-2.0 - _SPURIOUS_SIGMA**-2.0
-        scale = max(information**-0.5, _CALIBRATED_SIGMA)
+        scale = max(float(np.hypot(information**-0.5, free.bias)), _CALIBRATED_SIGMA)
         return self.observe(student_density(np.log(self.focals_px / free.focal_px), scale, degrees=12.0))
 
     def observe_distortion(self, adjusted: Camera) -> FocalBelief:
@@ -122,20 +141,18 @@ class FocalBelief:
 
     @property
     def likeliest_px(self) -> float:
-        """The median; without the stated value if that is refuted."""
-        return self._find_median(self.probabilities * (self._is_far if self.is_refuted else 1.0))
-
-    def _find_median(self, weights: Floats) -> float:
-        return float(np.interp(0.5 * weights.sum(), np.cumsum(weights) - 0.5 * weights, self.focals_px))
+        """The mode; without the stated value if that is refuted."""
+        return float(self.focals_px[np.argmax(self.probabilities * (self._is_far if self.is_refuted else 1.0))])
 
     @property
     def doubt(self) -> float:
-        """The probability that the stated value is off by more than its sigma allows."""
-        return float(self.probabilities[self._is_far].sum())
+        """The probability that the stated value is off by more than its sigma allows; 0 for a guess."""
+        return float(self.probabilities[self._is_far].sum()) if self.stated_sigma < GUESSED_FOCAL_SIGMA else 0.0
 
     @property
     def _is_far(self) -> Bools:
-        return np.asarray(np.abs(np.log(self.focals_px / self.stated_px)) > SYSTEMATIC_SIGMAS * self.stated_sigma)
+        limit = min(SYSTEMATIC_SIGMAS * self.stated_sigma, _FAR)
+        return np.asarray(np.abs(np.log(self.focals_px / self.stated_px)) > limit)
 
     @property
     def is_refuted(self) -> bool:
@@ -146,7 +163,7 @@ class FocalBelief:
         """The sigma of a value, as a share. It spans the stated value and its rival, unless one is ruled out."""
         errors = np.abs(np.log(self.focals_px / focal_px))
         sigma = float(np.quantile(errors, _WITHIN_ONE_SIGMA, weights=self.probabilities, method="inverted_cdf"))
-        if self.stated_sigma >= GUESSED_FOCAL_SIGMA or not RIVAL_SHARE < self.doubt < 1.0 - RIVAL_SHARE:
+        if not RIVAL_SHARE < self.doubt < 1.0 - RIVAL_SHARE:
             return sigma
         of_rival = self.probabilities * (self._is_far != self.is_refuted)
         return max(sigma, sigma_from_reach(float(np.quantile(errors, 0.5, weights=of_rival, method="inverted_cdf"))))

@@ -15,12 +15,12 @@ from epitransfer.pipeline.core.geometry.poses import CameraPose, MeasuredPose
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
 from epitransfer.pipeline.ingest.orientation.lens_changes import apply_lens_changes
-from epitransfer.pipeline.ingest.orientation.revision import check_baseline
 from epitransfer.pipeline.ingest.orientation.links import LinkFeatures
 from epitransfer.pipeline.ingest.orientation.log_checks import judge_log
 from epitransfer.pipeline.ingest.orientation.model import orient_photos
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES
 from epitransfer.pipeline.ingest.orientation.reconstruction import Reconstruction
+from epitransfer.pipeline.ingest.orientation.revision import check_baseline
 from epitransfer.pipeline.ingest.orientation.starts import _keeps_positions
 from epitransfer.pipeline.ingest.orientation.zoom import find_zooms
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration

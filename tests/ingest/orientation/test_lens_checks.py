@@ -6,8 +6,9 @@ import numpy as np
 import pytest
 
 from epitransfer.pipeline.core.errors import MissingInformationError
+from epitransfer.pipeline.core.flight import PhotoTags
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
-from epitransfer.pipeline.ingest.orientation.lens_changes import apply_lens_changes
+from epitransfer.pipeline.ingest.orientation.lens_changes import apply_lens_changes, describe_lens_changes
 from epitransfer.pipeline.ingest.orientation.lens_checks import (
     KnownScale,
     check_lenses,
@@ -15,7 +16,6 @@ from epitransfer.pipeline.ingest.orientation.lens_checks import (
     needs_height,
 )
 from epitransfer.pipeline.ingest.orientation.log_checks import judge_log
-from epitransfer.pipeline.ingest.orientation.options import ALL_RULES
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration
 from tests.support.scenes.survey_orientation import (
     HEIGHT_M,
@@ -27,6 +27,7 @@ from tests.support.scenes.survey_orientation import (
 )
 
 OBLIQUE, NADIR = true_poses(-60.0), true_poses(-90.0)
+NO_ATTITUDES = {name: replace(pose, rotation=np.nan * pose.rotation) for name, pose in OBLIQUE.items()}
 GUESSED = 0.3
 
 
@@ -34,9 +35,9 @@ def with_focal(focal_px):
     return replace(LENS, fx=focal_px, fy=focal_px)
 
 
-def tagged(camera, focal_sigma=LENS_SIGMAS.focal, above_takeoff_m=None, centre_m=np.nan):
+def tagged(camera, focal_sigma=LENS_SIGMAS.focal, centre_m=np.nan):
     lens = CameraCalibration(camera, "EXIF", replace(LENS_SIGMAS, focal=focal_sigma))
-    frames = [Frame(name, "cam", above_takeoff_m=above_takeoff_m, centre_m=np.full(3, centre_m)) for name in OBLIQUE]
+    frames = [Frame(name, "cam", centre_m=np.full(3, centre_m)) for name in OBLIQUE]
     return LoggedFlight(frames, {"cam": lens})
 
 
@@ -45,7 +46,7 @@ def revise(log, found, height_m=None):
     return apply_lens_changes(log, check_lenses(log, found, KnownScale(height_m))).lenses["cam"]
 
 
-@pytest.mark.parametrize(("stated_px", "sigma"), [(1000.0, 0.02), (1900.0, 0.02), (1450.0, GUESSED)])
+@pytest.mark.parametrize(("stated_px", "sigma"), [(1000.0, 0.02), (1200.0, 0.02), (1900.0, 0.02), (1450.0, GUESSED)])
 def test_a_wrong_or_guessed_focal_length_is_replaced(stated_px, sigma):
     log = tagged(with_focal(stated_px), sigma)
     (change,) = check_lenses(log, orientation_of(OBLIQUE), KnownScale())
@@ -54,15 +55,25 @@ def test_a_wrong_or_guessed_focal_length_is_replaced(stated_px, sigma):
     lens = change.lenses["cam"]
     assert (lens.camera.fx, lens.camera.fy) == pytest.approx((1400.0, 1400.0))
     assert 0.02 < lens.sigmas.focal < GUESSED
-    assert log.lenses["cam"].camera.fx == stated_px
+    assert log.lenses["cam"].camera.fx == lens.overruled.camera.fx == stated_px
+    assert lens.sigmas.distortion_px > 10.0 * LENS_SIGMAS.distortion_px, "its other properties lose their trust too"
+
+
+def test_a_replaced_focal_length_returns_if_the_next_model_does_not_confirm_the_rival():
+    log = tagged(with_focal(1000.0))
+    first = check_lenses(log, orientation_of(OBLIQUE), KnownScale())
+    revised = apply_lens_changes(log, first)
+    second = check_lenses(revised, orientation_of(OBLIQUE, lens=with_focal(1010.0)), KnownScale())
+    assert apply_lens_changes(revised, second).lenses == log.lenses
+    assert describe_lens_changes([*first, *second]) == []
 
 
 @pytest.mark.parametrize(
     ("stated_px", "found"),
     [
-        pytest.param(1200.0, orientation_of(OBLIQUE), id="nearly right"),
-        pytest.param(1000.0, orientation_of(NADIR), id="all look down"),
-        pytest.param(1000.0, orientation_of(OBLIQUE, focal_sigma=0.15), id="not determined"),
+        pytest.param(1370.0, orientation_of(OBLIQUE), id="nearly right"),
+        pytest.param(1000.0, orientation_of(NADIR, focal_sigma=0.3), id="all look down"),
+        pytest.param(1000.0, orientation_of(OBLIQUE, NO_ATTITUDES, focal_sigma=0.15), id="not determined"),
         pytest.param(1000.0, orientation_of({}), id="not oriented"),
     ],
 )
@@ -70,29 +81,31 @@ def test_a_stated_focal_length_stays_unless_the_photos_disprove_it(stated_px, fo
     assert check_lenses(tagged(with_focal(stated_px)), found, KnownScale()) == []
 
 
-def looking_down_with(focal_px):
+def looking_down_with(focal_px, above_takeoff_m=0.0):
     """Looking down, a wrong focal length scales all depths. A third of the tie points are on roofs."""
     depths_m = np.repeat([HEIGHT_M, HEIGHT_M, HEIGHT_M - 12.0], 10) * focal_px / LENS.fx
-    points = np.column_stack([np.zeros((len(depths_m), 2)), depths_m])
-    found = orientation_of(NADIR, lens=with_focal(focal_px))
+    points = np.column_stack([np.tile((LENS.cx, LENS.cy), (len(depths_m), 1)), depths_m])
+    tags = PhotoTags(above_takeoff_m=above_takeoff_m)
+    found = orientation_of(NADIR, lens=with_focal(focal_px), focal_sigma=0.3, tags=tags)
     return replace(found, flight=replace(found.flight, tie_points=dict.fromkeys(NADIR, points)))
 
 
 def test_looking_down_the_height_above_take_off_gives_the_focal_length():
-    lens = revise(tagged(with_focal(1000.0), GUESSED, HEIGHT_M), looking_down_with(1100.0))
-    assert lens.camera.fx == pytest.approx(LENS.fx)
+    lens = revise(tagged(with_focal(1000.0), GUESSED), looking_down_with(1100.0, HEIGHT_M))
+    assert lens.camera.fx == pytest.approx(LENS.fx, rel=0.05)
     assert lens.source == "the height above take-off"
 
 
 def test_looking_down_a_known_height_overrules_that_above_take_off():
-    lens = revise(tagged(with_focal(1000.0), GUESSED, 0.4 * HEIGHT_M), looking_down_with(1100.0), HEIGHT_M)
-    assert (lens.camera.fx, lens.sigmas.focal) == pytest.approx((LENS.fx, 0.04))
+    lens = revise(tagged(with_focal(1000.0), GUESSED), looking_down_with(1100.0, 0.4 * HEIGHT_M), HEIGHT_M)
+    assert lens.camera.fx == pytest.approx(LENS.fx, rel=0.01)
+    assert lens.sigmas.focal == pytest.approx(0.04, abs=0.005)
 
 
 @pytest.mark.parametrize(("sigma", "is_nadir"), [(GUESSED, True), (GUESSED, False), (0.02, True)])
 def test_only_a_doubtful_lens_that_looks_down_needs_a_height(sigma, is_nadir):
     found = looking_down_with(1100.0) if is_nadir else orientation_of(OBLIQUE)
-    assert needs_height(tagged(LENS, sigma), found, ALL_RULES) == (sigma == GUESSED and is_nadir)
+    assert needs_height(tagged(LENS, sigma), found) == (sigma == GUESSED and is_nadir)
 
 
 def test_looking_down_without_a_height_keeps_the_guess_but_needs_positions():

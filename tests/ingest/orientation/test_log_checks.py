@@ -7,14 +7,22 @@ import pytest
 from pyproj import Transformer
 from scipy.spatial.transform import Rotation
 
+from epitransfer.pipeline.core.errors import MissingInformationError
+from epitransfer.pipeline.core.flight import PhotoTags
 from epitransfer.pipeline.core.geodesy.enu import EnuFrame
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.ingest.georeferencing.ingest_tables import tabulate_frames
 from epitransfer.pipeline.ingest.georeferencing.log_streams import Mount
-from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame
+from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, PositionSource
 from epitransfer.pipeline.ingest.orientation.frame_corrections import correct_pose
-from epitransfer.pipeline.ingest.orientation.log_checks import find_overruled, judge_log
-from epitransfer.pipeline.ingest.orientation.stated_mount import fit_mount
+from epitransfer.pipeline.ingest.orientation.log_checks import (
+    check_positions,
+    check_vertical,
+    find_overruled,
+    judge_log,
+)
+from epitransfer.pipeline.ingest.orientation.options import ALL_RULES
+from epitransfer.pipeline.ingest.orientation.sortie_errors import find_boresights
 from tests.support.scenes.survey_orientation import COMMON, attitude, orientation_of, true_poses, with_turned_pixels
 
 NAME = "f07"
@@ -130,8 +138,8 @@ def on_a_vehicle(*mount_deg):
 
 
 def suggestion(truth, logged, mount):
-    check = fit_mount(list(judge_log(orientation_of(truth, logged)).values()), mount)
-    return check.describe().partition("fit: ")[2] if check else ""
+    boresights = find_boresights(orientation_of(truth, logged, tags=PhotoTags(mount_rad=mount.angles_rad)).flight)
+    return "".join(one.describe(mount.lever_arm_m).partition("fit: ")[2] for one in boresights.values())
 
 
 STATED_DEG = (0.0, -45.0, 0.0)
@@ -156,3 +164,31 @@ def test_no_mount_is_suggested_if_it_does_not_explain_the_errors():
     assert suggestion(sideways, stated, Mount()) == "", "none was stated"
     assert suggestion(stated | {NAME: sideways[NAME]}, stated, STATED) == "", "one photo is wrong"
     assert suggestion(TRUTH, stated, STATED) == "", "each photo is wrong in its own way"
+
+
+@pytest.mark.parametrize(("pitch_deg", "expected"), [(-48.0, ""), (-70.0, "yaw_deg=0, pitch_deg=-70, roll_deg=0,")])
+def test_a_mount_is_tested_although_no_log_has_the_attitude_of_the_vehicle(pitch_deg, expected):
+    truth = true_poses(pitch_deg)
+    unlogged = {name: replace(pose, rotation=np.nan * pose.rotation) for name, pose in truth.items()}
+    found = suggestion(truth, unlogged, STATED)
+    assert expected in found
+    assert bool(found) == bool(expected)
+
+
+def test_a_vertical_that_remains_open_stops_the_run_with_both_mounts():
+    ahead = {name: replace(pose, rotation=attitude(90.0, 0.0)) for name, pose in TRUTH.items()}
+    with pytest.raises(MissingInformationError, match="which way is up") as raised:
+        check_vertical(replace(orientation_of(ahead), rival_up=np.array([-1.0, 0.0, 0.0])))
+    assert "{pitch_deg=0, roll_deg=0}" in raised.value.hint
+    assert "{pitch_deg=-90}" in raised.value.hint
+
+
+@pytest.mark.parametrize(("is_still", "code"), [(True, "E-ORIENT-05"), (False, "E-ORIENT-01")])
+def test_photos_that_stand_still_are_not_blamed_on_the_log(is_still, code):
+    logged = {f"f{k:02d}": CameraPose(attitude(0.0, 0.0), np.array([0.0, 12.0 * k, 2.0])) for k in range(18)}
+    moved_m = [(0.0, 72.0, 2.0) if is_still else (40.0, 12.0 * k, 2.0) for k in range(6)]
+    moved = {name: replace(logged[name], centre=np.array(at)) for name, at in zip(logged, moved_m, strict=False)}
+    found = replace(orientation_of(logged | moved, logged), contradicting=0.3)
+    with pytest.raises(MissingInformationError) as raised:
+        check_positions(found, PositionSource.TIMED_LOG, ALL_RULES)
+    assert raised.value.code == code

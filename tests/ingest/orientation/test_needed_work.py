@@ -13,9 +13,9 @@ from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
 from epitransfer.pipeline.ingest.orientation import model_adjustment
 from epitransfer.pipeline.ingest.orientation.lens_checks import KnownScale
-from epitransfer.pipeline.ingest.orientation.revision import reconstruct, revise_lenses
 from epitransfer.pipeline.ingest.orientation.links import LinkFeatures
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES
+from epitransfer.pipeline.ingest.orientation.revision import reconstruct, revise_lenses
 from epitransfer.pipeline.ingest.orientation.view_graph import ViewGraph
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration
 from tests.support.scenes.feature_scenes import features

@@ -12,6 +12,7 @@ from epitransfer.pipeline.ingest.orientation import starts
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES
 from epitransfer.pipeline.ingest.orientation.reconstruction import Reconstruction
 from epitransfer.pipeline.ingest.orientation.view_graph import ViewGraph
+from epitransfer.pipeline.refine.flight.focal_length import FreeFocal
 from tests.support.scenes.survey_orientation import LENS, LENS_SIGMAS, orientation_of, true_poses
 
 FREE, LOGGED, TRIAL = range(3)
@@ -30,7 +31,7 @@ def hold_contest(monkeypatch):
         graph = ViewGraph.of(Work(), log)
         matches = [round((50.0 + score) * ALL_RULES.full_vote_matches) for score in scores]
         links = [[SimpleNamespace(n_matches=count, number=number)] for number, count in enumerate(matches)]
-        models = (Reconstruction(log, {}, some, {}, {0: 0.01}) for some in links)
+        models = (Reconstruction(log, {}, some, {}, {0: FreeFocal(LENS.fx, 0.01)}) for some in links)
 
         def fit_to_positions(graph, _, cameras):
             photos = [replace(photo, camera=camera) for photo, camera in zip(graph.photos, cameras, strict=True)]

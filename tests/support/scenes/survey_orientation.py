@@ -7,17 +7,19 @@ from collections.abc import Mapping
 import numpy as np
 from scipy.spatial.transform import Rotation
 
-from epitransfer.pipeline.core.flight import FirstPose, Flight
+from epitransfer.pipeline.core.flight import FirstPose, Flight, PhotoTags
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera, LensSigmas
 from epitransfer.pipeline.core.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
 from epitransfer.pipeline.ingest.orientation.model import Orientation
+from epitransfer.pipeline.refine.flight.focal_length import FreeFocal
 
 HEIGHT_M, PER_STRIP = 50.0, 6
 LENS = Camera("pinhole", 1600, 1200, 1400.0, 1400.0, 810.0, 590.0)
 LENS_SIGMAS = LensSigmas(0.02, 0.001, 8.0, 4.0, 0.01)
 OWN = PoseSigmas(np.full(3, 0.1), np.radians([0.3, 0.1, 0.1]))
 COMMON = PoseSigmas(np.full(3, 1.0), np.radians([1.0, 0.5, 0.5]))
+NO_TAGS = PhotoTags()
 
 
 def attitude(yaw_deg: float, pitch_deg: float, roll_deg: float = 0.0) -> Floats:
@@ -42,6 +44,7 @@ def orientation_of(
     lens: Camera = LENS,
     focal_sigma: float = 0.01,
     common: PoseSigmas = COMMON,
+    tags: PhotoTags = NO_TAGS,
 ) -> Orientation:
     """The photos show `truth` and `lens`. The log has the true poses, except for the `wrong` ones."""
     logged = {**truth, **(wrong or {})}
@@ -50,10 +53,12 @@ def orientation_of(
         dict.fromkeys(truth, LENS),
         {name: MeasuredPose(pose.rotation, pose.centre, OWN, common) for name, pose in logged.items()},
         lens_sigmas=dict.fromkeys(truth, LENS_SIGMAS),
+        photo_tags=dict.fromkeys(truth, tags),
         first_poses={name: FirstPose(pose.rotation, pose.centre, lens, HEIGHT_M) for name, pose in truth.items()},
     )
     covariances = dict.fromkeys(truth, np.radians(0.5) ** 2 * np.eye(3))
-    return Orientation(flight, [], {}, covariances=covariances, focal_sigmas=dict.fromkeys(truth, focal_sigma))
+    focals = dict.fromkeys(truth, FreeFocal(lens.fx, focal_sigma))
+    return Orientation(flight, [], {}, covariances=covariances, focals=focals)
 
 
 def with_turned_pixels(pose: CameraPose, quarters: int) -> CameraPose:

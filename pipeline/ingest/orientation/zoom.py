@@ -28,6 +28,7 @@ from epitransfer.pipeline.ingest.orientation.placement import LEAST_SHARE
 from epitransfer.pipeline.ingest.orientation.reconstruction import SIGMA_PX
 from epitransfer.pipeline.ingest.orientation.view_graph import split_parts
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, GUESSED_FOCAL_SIGMA
+from epitransfer.pipeline.refine.flight.focal_length import is_possible
 
 # Two photos do not determine a focal length for each.
 _FEWEST_PHOTOS = 3
@@ -150,9 +151,13 @@ def _measure_zooms(
     # A barrel as strong as that of a fisheye is the lens's own.
     is_barrel = lens_parameters(adjusted)[LENS_PARAMETERS.index("k1")] < -options.other_model_k1
     fits = (_fit_zooms(work, found, names, lens, options) for lens in ([adjusted] if is_barrel else [adjusted, given]))
-    poses, zooms = min(fits, key=lambda fit: _measure_miss(found, fit[0]))
+    poses, zooms = min(fits, key=lambda fit: (not _are_possible(fit[0]), _measure_miss(found, fit[0])))
     focals_px = np.array([poses[name].camera.fx for name in names])
     return zooms, [float(np.median(focals_px[zooms == zoom])) for zoom in range(zooms.max() + 1)]
+
+
+def _are_possible(poses: Mapping[str, FirstPose]) -> bool:
+    return all(is_possible(pose.camera) for pose in poses.values())
 
 
 def _fit_zooms(

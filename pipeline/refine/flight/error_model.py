@@ -15,17 +15,17 @@ import numpy as np
 from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS
-from epitransfer.pipeline.core.geometry.poses import PoseCovariances
+from epitransfer.pipeline.core.geometry.poses import CameraPose, PoseCovariances
 from epitransfer.pipeline.core.geometry.significance import OPEN_HEADING_RAD, RIVAL_SHARE
-from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA, guess_focal_px
+from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from epitransfer.pipeline.refine.flight.bundle_problem import BundleProblem
 from epitransfer.pipeline.refine.flight.focal_length import (
     FREE_SIGMA,
-    SHORTEST_SHARE,
     TAG_SIGMA,
     FocalBelief,
     FreeFocal,
     is_determined,
+    is_possible,
     measure_bias,
 )
 from epitransfer.pipeline.refine.flight.network import TINY, AdjustmentState
@@ -84,10 +84,10 @@ def estimate_focals(free: BundleProblem, state: AdjustmentState, of_matches: Lin
         place = len(LENS_PARAMETERS) * k
         factor = 1.0 + state.lens[place]
         focal_px = camera.fx * factor * np.exp(np.clip(changes[place] / factor, -1.0, 1.0))
-        # On a straight way ahead, a free lens may run away, and still claim a small sigma.
-        is_possible = focal_px > SHORTEST_SHARE * guess_focal_px(camera)
-        sigma = float(np.sqrt(variances[place]) / factor) if is_possible else np.inf
-        focals.append(FreeFocal(float(focal_px), sigma, measure_bias(state.placed.rotation[lenses.of_frame == k])))
+        sigma = float(np.sqrt(variances[place]) / factor) if is_possible(replace(camera, fx=focal_px)) else np.inf
+        own = lenses.of_frame == k
+        bias = measure_bias(CameraPose(state.placed.rotation[own], state.placed.centre[own]))
+        focals.append(FreeFocal(float(focal_px), sigma, bias))
     return focals
 
 

@@ -15,8 +15,13 @@ from numpy.typing import ArrayLike
 
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
 from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS, Camera, lens_parameters
+from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.geometry.significance import RIVAL_SHARE, SYSTEMATIC_SIGMAS, sigma_from_reach
-from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA, guess_focal_px
+from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import (
+    DOUBTFUL_FOCAL_SIGMA,
+    GUESSED_FOCAL_SIGMA,
+    guess_focal_px,
+)
 
 # Sigma of the focal length in an EXIF tag, as a share.
 TAG_SIGMA = 0.04
@@ -27,11 +32,11 @@ DETERMINED_SHARE = 0.4
 # The logarithms of all focal lengths that are tried, over the long side of the image: 7 to 350 mm on 35 mm film.
 _GRID = np.linspace(np.log(0.2), np.log(10.0), 800)
 # No lens is shorter than this share of a usual one of its model.
-SHORTEST_SHARE = 0.35
+_SHORTEST_SHARE = 0.35
 # The logarithms of true focal lengths scatter by the first value about the usual one, and false ones by the second.
 _TRUE_SCATTER, _FALSE_SCATTER = 0.4, 0.7
-# The share of tags that are blunders, and that of calibrations.
-_FALSE_TAGS, _FALSE_CALIBRATIONS = 0.1, 0.005
+# The share of blunders by the stated sigma: that of calibrations, of ordinary tags, and of doubtful ones.
+_SIGMAS, _BLUNDER_SHARES = (0.01, TAG_SIGMA, 0.12, DOUBTFUL_FOCAL_SIGMA), (0.005, 0.1, 0.1, 0.4)
 # Half of all blunders are a crop of the sensor, with this sigma.
 _CROP_SIGMA = 0.15
 # The usual distortion over the radius: that of any lens, plus a factor times the squared tangent of its half angle.
@@ -42,19 +47,24 @@ _RADIAL = np.isin(LENS_PARAMETERS, ("k1", "k2", "k3"))
 # A focal length whose logarithm differs by more is that of another lens, however unsure the stated one is.
 _FAR = 0.45
 _WITHIN_ONE_SIGMA = 0.683
-# A calibration has at most this sigma. The grid resolves no smaller one.
-_CALIBRATED_SIGMA = 0.01
+# The grid resolves no smaller sigma.
+_LEAST_SIGMA = 0.01
 # The noise of the poses passes for turns. So even photos that do not show a focal length claim this sigma for it.
 _SPURIOUS_SIGMA = DETERMINED_SHARE * GUESSED_FOCAL_SIGMA
 # Wind, heat and a rolling shutter move the free focal length of a steady camera that looks down by this sigma.
 _NADIR_BIAS = 0.4
-# A camera is steady if its axis tilts by less than the first angle, and looks down within the second.
-_STEADY_RAD, _DOWNWARD_RAD = np.radians(2.0), np.radians(25.0)
+# A camera is steady if its axis tilts by less than the first angle, and moves across it within the second.
+_STEADY_RAD, _ACROSS_RAD = np.radians(2.0), np.radians(25.0)
 
 
 def is_determined(sigma: ArrayLike, prior_sigma: ArrayLike, share: float = DETERMINED_SHARE) -> Bools:
     """Whether photos determine lens parameters, from their sigmas after and before an adjustment that frees them."""
     return np.less(sigma, np.multiply(share, prior_sigma))
+
+
+def is_possible(camera: Camera) -> bool:
+    """Whether any lens is so wide. A free focal length may run away towards zero, and still claim a small sigma."""
+    return camera.fx > _SHORTEST_SHARE * guess_focal_px(camera)
 
 
 def student_density(error: Floats | float, scale: Floats | float, degrees: float = 2.0) -> Floats:
@@ -81,11 +91,12 @@ class FreeFocal:
         return bool(np.hypot(self.sigma, self.bias) < _SPURIOUS_SIGMA)
 
 
-def measure_bias(rotations: Floats) -> float:
-    """`FreeFocal.bias` of some cameras (n, 3, 3). From straight above, only their tilts show the focal length."""
-    axes = rotations[:, :, 2]
+def measure_bias(poses: CameraPose) -> float:
+    """`FreeFocal.bias` of n cameras. If they move across their axes, as from above, only tilts show a focal length."""
+    axes = poses.rotation[:, :, 2]
     mean_axis = axes.mean(axis=0)
-    if -mean_axis[2] < np.cos(_DOWNWARD_RAD):
+    path = poses.centre - poses.centre.mean(axis=0)
+    if np.linalg.norm(path @ mean_axis) > np.sin(_ACROSS_RAD) * np.linalg.norm(path):
         return 0.0
     tilt_rad = np.sqrt(np.mean(np.sum((axes - mean_axis) ** 2, axis=1)))
     return float(_NADIR_BIAS * (_STEADY_RAD / max(tilt_rad, _STEADY_RAD)) ** 2)
@@ -106,8 +117,8 @@ class FocalBelief:
         focals_px = max(stated.width, stated.height) * np.exp(_GRID)
         usual_px = guess_focal_px(stated)
         density = student_density(np.log(focals_px / usual_px), _TRUE_SCATTER)
-        blunder_share = _FALSE_TAGS if sigma > _CALIBRATED_SIGMA else _FALSE_CALIBRATIONS
-        sigma = max(sigma, _CALIBRATED_SIGMA)
+        blunder_share = np.interp(sigma, _SIGMAS, _BLUNDER_SHARES)
+        sigma = max(sigma, _LEAST_SIGMA)
         if sigma < GUESSED_FOCAL_SIGMA:
             error = np.log(focals_px / stated.fx)
             of_crop = normal_density(error, np.hypot(sigma, _CROP_SIGMA))
@@ -126,7 +137,7 @@ class FocalBelief:
         if not (free and free.sigma < _SPURIOUS_SIGMA):
             return self
         information = free.sigma**-2.0 - _SPURIOUS_SIGMA**-2.0
-        scale = max(float(np.hypot(information**-0.5, free.bias)), _CALIBRATED_SIGMA)
+        scale = max(float(np.hypot(information**-0.5, free.bias)), _LEAST_SIGMA)
         return self.observe(student_density(np.log(self.focals_px / free.focal_px), scale, degrees=12.0))
 
     def observe_distortion(self, adjusted: Camera) -> FocalBelief:

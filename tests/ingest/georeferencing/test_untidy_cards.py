@@ -63,7 +63,7 @@ def test_no_photo_is_wrong(seed):
     [
         (1, "bare", ["timer", "second battery"], "grid", 0),
         (1, "bare", ["clock restarts"], "grid", 0),
-        (1, "bare", ["timer"], "strip", 2),
+        (1, "bare", ["timer"], "strip", 0),
         (1, "bare", ["timer", "rough offset"], "strip", 0),
         (1, "bare", ["second camera", "wrong zone"], "grid", 1),
         (1, "dji", ["other zero"], "strip", 0),
@@ -132,7 +132,21 @@ def test_every_photo_of_a_hard_card_is_right(seed):
     assert outcome.right == outcome.exposures > 0, outcome
 
 
+@pytest.fixture
+def calm(monkeypatch):
+    """Without gusts, nothing tells two straight paths or two instants on one apart."""
+    monkeypatch.setattr("tests.support.scenes.untidy_cards._GUSTS", (np.zeros(6), 2.0))
+
+
 @pytest.mark.slow
+@pytest.mark.usefixtures("calm")
+def test_the_hints_lead_to_the_clock_of_a_calm_strip():
+    outcome = judge_card(Card.draw(1, "bare", ["timer"], "strip"))
+    assert (outcome.refusal, outcome.hints, outcome.right) == ("", 2, outcome.exposures), outcome
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("calm")
 def test_two_straight_climbs_at_one_time_do_not_take_each_others_log():
     card = Card.draw(10145)
     assert {"second drone", "timer"} <= set(card.events)

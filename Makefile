@@ -28,7 +28,7 @@ unexport PYTHONDONTWRITEBYTECODE
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-speed bench-wide bench-jobs bench-tiles bench-terrain bench-references bench-poses bench-lasers bench-logs bench-cards bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
+.PHONY: help example run season data check next-turn test test-slow test-products cases test-all test-newest test-extras test-times test-narrow test-data test-windows coverage fuzz lint lint-style lint-format lint-types lint-imports bench bench-speed bench-wide bench-jobs bench-tiles bench-terrain bench-references bench-poses bench-lasers bench-logs bench-cards bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-blind bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -68,6 +68,7 @@ help:
 	@echo "make bench-samples           map the samples of other programs, and score depths against the laser of ddad"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 108 real cases"
+	@echo "make bench-blind             map stretches of real flights with planted falsehoods: how many are wrong, or stop?"
 	@echo "make bench-replay            map 71 real and rendered cases again, beside the last commit; and 62 stretches of free flights"
 	@echo "make bench-rules             turn each rule off in turn, and print what it earns"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
@@ -310,6 +311,12 @@ bench-truth: $(READY)
 	$(call claim,runs/truth)
 	$(MAKE) data FLIGHTS='$(filter-out mirafiori,$(or $(FLIGHTS),swindale h20t sheffield seneca chia lewis weedon))'
 	$(BIN)/python -m benchmarks.flights.hidden_truth $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/truth}" $(OPTIONS)
+
+# Takes about 20 CPU minutes. OPTIONS='--half unseen' maps the flights that set no rule.
+bench-blind: $(READY)
+	$(call claim,runs/blind)
+	$(MAKE) data FLIGHTS='campus lewis h20t seneca weedon fields chia sheffield swindale deer'
+	$(BIN)/python -m benchmarks.flights.blind_table --jobs $(JOBS) --out "$${OUT:-runs/blind}" $(OPTIONS)
 
 # Takes about 45 CPU minutes, and twice that the first time. OPTIONS='--beside COMMIT' compares with another one.
 bench-replay: $(READY)

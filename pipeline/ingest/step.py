@@ -106,7 +106,7 @@ def _reconstruct(log: GeoreferencedFlight) -> OrientedFlight:
 
 def _try_spare_band(log: GeoreferencedFlight, model: OrientedFlight) -> tuple[GeoreferencedFlight, OrientedFlight]:
     """The next lens of a rig takes over if the best one fails and that one does not."""
-    rating = _rate(model, len(log.photos))
+    rating = rate_orientation(model.found, len(log.photos))
     if not (band := find_spare_band(log.photos, rating)):
         return log, model
     try:
@@ -114,14 +114,10 @@ def _try_spare_band(log: GeoreferencedFlight, model: OrientedFlight) -> tuple[Ge
         spare_model = _reconstruct(spare_log)
     except EpiTransferError:
         return log, model
-    if not is_clearly_better(_rate(spare_model, len(log.photos)), rating):
+    if not is_clearly_better(rate_orientation(spare_model.found, len(log.photos)), rating):
         return log, model
     log.job.work.warn(describe_failed_band(log.photos))
     return spare_log, spare_model
-
-
-def _rate(model: OrientedFlight, n_exposures: int) -> float:
-    return rate_orientation(model.log_support.role, len(model.found.flight.first_poses), n_exposures)
 
 
 def _calibrate_boresights(

@@ -355,7 +355,7 @@ def _uncertain_focal_length(facts: RunFacts) -> str | None:
             effect += f". Horizontal positions hardly depend on it: they are accurate to {format_metres(level_m)}"
     for focal in facts.refine.focal_lengths:
         if min(focal.sigma, focal.prior_sigma) > _GUESSED_FOCAL:
-            return f"it rests on a guess, and the photos determine it only to {focal.sigma:.0f} %. {effect}"
+            return f"it is a guess or in doubt, and the photos determine it only to {focal.sigma:.0f} %. {effect}"
         if abs(focal.correction) > _FAR_FOCAL_SIGMAS * focal.prior_sigma and not focal.determined:
             return f"it is {focal.correction:+.0f} % from the given one, but the photos hardly determine it. {effect}"
     return None

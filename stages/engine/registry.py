@@ -82,7 +82,7 @@ def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        38,
+        39,
         IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "timeline", "images", "sweeps", *_ORIENTATION, "tie_matches"),
@@ -115,7 +115,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        42,
+        43,
         RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),

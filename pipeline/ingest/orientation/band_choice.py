@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from epitransfer.pipeline.ingest.georeferencing.photo_sets import rank_bands
-from epitransfer.pipeline.ingest.orientation.log_support import LogRole
+from epitransfer.pipeline.ingest.orientation.model import Orientation
 from epitransfer.pipeline.inputs.readers.photos.makers import Band, BandKind
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
 
@@ -13,11 +13,11 @@ from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
 _LEAST_SHARE = 0.67
 
 
-def rate_orientation(role: LogRole, n_oriented: int, n_exposures: int) -> float:
+def rate_orientation(found: Orientation, n_exposures: int) -> float:
     """The share of the photos that have a pose. Photos that contradict their positions count half."""
-    if role in (LogRole.CONFIRMED, LogRole.KEPT):
+    if found.is_confirmed:
         return 1.0
-    return n_oriented / max(n_exposures, 1) * (0.5 if role is LogRole.PLACEMENT else 1.0)
+    return len(found.flight.first_poses) / max(n_exposures, 1) * (0.5 if found.loose and found.has_unit else 1.0)
 
 
 def find_spare_band(photos: Sequence[PhotoRecord], rating: float) -> Band | None:

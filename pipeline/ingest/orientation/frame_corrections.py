@@ -23,7 +23,6 @@ from epitransfer.pipeline.ingest.orientation.log_checks import (
     judge_log,
     measure_yaw_error,
 )
-from epitransfer.pipeline.ingest.orientation.log_support import LogRole
 from epitransfer.pipeline.ingest.orientation.model import Orientation
 from epitransfer.pipeline.ingest.orientation.reconstruction import POSITION_SHARE
 from epitransfer.pipeline.ingest.orientation.revision import OrientedFlight
@@ -48,7 +47,7 @@ def compare_with_log(model: OrientedFlight) -> LogChanges:
     verdicts = judge_log(found, model.options)
     origin = model.log.origin
     logged = model.log.frames
-    if model.log_support.role is LogRole.UNUSED:
+    if not found.has_unit:
         origin = None
         logged = [_forget_place(frame) for frame in logged]
     frames = []

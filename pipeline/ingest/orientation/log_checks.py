@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from epitransfer.pipeline.core.errors import MissingInformationError
-from epitransfer.pipeline.core.facts import OverruledPoses, require
+from epitransfer.pipeline.core.facts import OverruledPoses
 from epitransfer.pipeline.core.flight import select
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.poses import CameraPose
@@ -21,7 +21,6 @@ from epitransfer.pipeline.core.geometry.significance import BLUNDER_SIGMAS, OPEN
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.core.workers.work import Map
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import LoggedFlight, PositionSource
-from epitransfer.pipeline.ingest.orientation.log_support import LogRole, LogSupport
 from epitransfer.pipeline.ingest.orientation.model import Orientation
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
 from epitransfer.pipeline.ingest.orientation.parts import has_pose, stack_poses
@@ -72,14 +71,13 @@ class LogVerdict:
 
 def check_positions(found: Orientation, source: PositionSource, options: OrientationOptions) -> None:
     """Raises an error if the positions are those of other photos."""
-    support = LogSupport.of(found, options)
-    if source is PositionSource.TAGS or not support.is_contradicted:
+    if source is PositionSource.TAGS or not options.suggests_other_flight(found.contradicting):
         return
     first = found.flight.first_poses
     shares = [offset_m / first[name].distance_m for name, offset_m in _measure_offsets(found).items()]
     # Single wrong positions say nothing against the log as a whole, and a wrong lens also makes links contradict it.
     is_near = bool(shares) and np.nanquantile(shares, 0.9, method="lower") <= _FAR_SHARE
-    is_placed = support.role is LogRole.PLACEMENT and require(found.loose).misfit < _MOST_MISFIT
+    is_placed = found.loose is not None and found.has_unit and found.loose.misfit < _MOST_MISFIT
     is_noisy_list = source is PositionSource.LIST and is_placed
     if not (is_near or is_noisy_list):
         if first:
@@ -87,7 +85,7 @@ def check_positions(found: Orientation, source: PositionSource, options: Orienta
         raise MissingInformationError(
             "E-ORIENT-01",
             "the logged positions do not belong to these photos",
-            found=f"in {100.0 * support.contradicting:.0f} % of the overlaps, the photos move otherwise than the log",
+            found=f"in {100.0 * found.contradicting:.0f} % of the overlaps, the photos move otherwise than the log",
             expected="the positions at which the photos were taken",
             hint="use the log of this flight, or none; if it is the right one, set the camera's clock: "
             "ingest.clock_offset_s",
@@ -116,20 +114,20 @@ def _check_parallax(found: Orientation, shares: Sequence[float]) -> None:
         )
 
 
-def describe_unused_positions(log: LoggedFlight, support: LogSupport) -> str:
+def describe_unused_positions(log: LoggedFlight, found: Orientation, options: OrientationOptions) -> str:
     """Why the logged positions do not place the map; empty if they do, or if there are none."""
     count = sum(frame.usable and frame.has_position for frame in log.frames)
-    if not count or support.role is not LogRole.UNUSED:
+    if not count or found.has_unit:
         return ""
     why = "they are too few, too close together or too noisy to give the map a size"
-    if support.is_contradicted:
+    if options.suggests_other_flight(found.contradicting):
         why = "the photos move otherwise. The positions are wrong, or the scene repeats and the matches are false"
     return f"the logged positions of {pluralize(count, 'photo')} are not used: {why}"
 
 
 def check_positions_used(log: LoggedFlight, found: Orientation, options: OrientationOptions) -> None:
     """Raises an error if the map would have no place although the photos have positions."""
-    unused = describe_unused_positions(log, LogSupport.of(found, options))
+    unused = describe_unused_positions(log, found, options)
     why = unused or _describe_old_fixes(log, found) or _describe_open_heading(found)
     if not why or _is_small_object(found):
         return

@@ -24,7 +24,6 @@ from epitransfer.pipeline.ingest.orientation.log_checks import (
     find_overruled,
     warn_of_accurate_poses,
 )
-from epitransfer.pipeline.ingest.orientation.log_support import LogRole
 from epitransfer.pipeline.ingest.orientation.model import Orientation
 from epitransfer.pipeline.ingest.orientation.reconstruction import list_ties
 from epitransfer.pipeline.ingest.orientation.revision import OrientedFlight
@@ -88,7 +87,7 @@ def describe_model(model: OrientedFlight) -> dict[str, Any]:
     has_tilt = any(np.isfinite(found.flight.logged_poses[name].rotation).all() for name in found.flight.first_poses)
     tilt_deg = round(float(np.degrees(fit.tilt_sigma_rad)), 2)
     placement = ModelPlacement(by=PlacedBy.NOTHING, tilt_sigma_deg=tilt_deg, is_tilt_logged=has_tilt)
-    if model.log_support.role is LogRole.UNUSED:
+    if not found.has_unit:
         return facts | LOCAL_FACTS | {"placement": placement.to_json()}
     noise_m = np.round(fit.noise_m[1:], 2).tolist()
     placement |= ModelPlacement(
@@ -101,7 +100,6 @@ def describe_model(model: OrientedFlight) -> dict[str, Any]:
 
 
 def _describe_changes(model: OrientedFlight, verdicts: Mapping[str, LogVerdict]) -> dict[str, Any]:
-    support = model.log_support
     dropped = {frame.frame_id for frame in model.log.frames if frame.tags.has_constant_attitude}
     poses = find_overruled(verdicts, dropped)
     lenses = describe_lens_changes(model.lens_changes)
@@ -109,13 +107,13 @@ def _describe_changes(model: OrientedFlight, verdicts: Mapping[str, LogVerdict])
     return facts | {
         "overruled": [*poses.describe(), *lenses],
         "orientation": {
-            "log_confirmed": support.is_start,
+            "log_confirmed": model.found.is_confirmed,
             "frames_oriented": len(verdicts),
             "attitudes_from_photos": sum(verdict.yaw for verdict in verdicts.values()),
             "overlaps": len(model.found.links),
             "unfit_share": round(model.found.unfit_share, 3),
-            "is_repeated": support.is_repeated,
-            "is_log_kept": support.role is LogRole.KEPT,
+            "is_repeated": model.found.is_repeated,
+            "is_log_kept": model.found.is_log_kept,
             "has_zoom": any(change.finding is LensFinding.ZOOM for change in model.lens_changes),
         },
     }
@@ -123,13 +121,12 @@ def _describe_changes(model: OrientedFlight, verdicts: Mapping[str, LogVerdict])
 
 def _warn_of_positions(model: OrientedFlight) -> Iterator[str]:
     """Names logged positions that the map does not use, and matches that only they have chosen."""
-    support = model.log_support
-    if support.is_repeated:
+    if model.found.is_repeated:
         yield (
             "the scene repeats, as an orchard or a solar park does, and most matches were some rows off. The photos "
             "were matched again near their logged poses"
         )
-    if why := describe_unused_positions(model.log, support):
+    if why := describe_unused_positions(model.log, model.found, model.options):
         yield why
 
 

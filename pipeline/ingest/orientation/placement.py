@@ -125,7 +125,7 @@ def fit_placement(
     from the model to ENU, of which only the heading counts. Without positions, the model keeps its scale and origin.
     `stated` has the sorties and times of the points.
     """
-    known = np.isfinite(positions_m).all(axis=1)
+    known = np.asarray(np.isfinite(positions_m).all(axis=1))
     has_scale = np.count_nonzero(known) > 1 and np.ptp(points[known], axis=0).any()
     sortie = _number_sorties(stated.sorties or [0] * len(points), known)
     clouds = _centre_clouds(points[known], positions_m[known], sortie) if has_scale else []

@@ -23,7 +23,6 @@ from epitransfer.pipeline.ingest.orientation.lens_checks import (
     is_fisheye_by_name,
 )
 from epitransfer.pipeline.ingest.orientation.log_checks import judge_log
-from epitransfer.pipeline.ingest.orientation.log_support import LogSupport
 from epitransfer.pipeline.ingest.orientation.model import (
     Orientation,
     OrientedModel,
@@ -72,11 +71,6 @@ class OrientedFlight:
         """The rules by which it was oriented."""
         return self.oriented.graph.options
 
-    @property
-    def log_support(self) -> LogSupport:
-        """How far its log holds."""
-        return LogSupport.of(self.found, self.options)
-
 
 def reconstruct(work: Work, log: LoggedFlight, options: OrientationOptions) -> OrientedFlight:
     """Orients the usable frames. Photos that were turned or zoomed get cameras of their own."""
@@ -110,9 +104,8 @@ def revise_mount(model: OrientedFlight, lever_arm_m: tuple[float, ...]) -> Orien
     if not (boresights := find_boresights(found.flight, is_log_kept=model.found.is_log_kept)):
         return model
     warnings = dict.fromkeys(filter(None, (one.describe(lever_arm_m) for one in boresights.values())))
-    return _orient_again(
-        replace(model, warnings=[*model.warnings, *warnings]), correct_boresights(model.log, boresights)
-    )
+    warned = replace(model, warnings=[*model.warnings, *warnings])
+    return _orient_again(warned, correct_boresights(model.log, boresights))
 
 
 def _adopt(model: OrientedFlight, changes: Sequence[LensChange]) -> OrientedFlight:

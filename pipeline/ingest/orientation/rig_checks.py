@@ -87,7 +87,11 @@ def fit_boresight(world_from_body: Floats, world_from_camera: Floats, within_rad
         return None
     mounts = Rotation.from_matrix(each)
     off_rad = (mounts.mean().inv() * mounts).magnitude()
-    return mounts[off_rad < 2.0 * within_rad].mean().as_matrix() if np.median(off_rad) < within_rad else None
+    return (
+        mounts[np.flatnonzero(off_rad < 2.0 * within_rad)].mean().as_matrix()
+        if np.median(off_rad) < within_rad
+        else None
+    )
 
 
 def find_up_axis(world_from_body: Floats, cameras: CameraPose) -> Literal["y", "z"] | None:

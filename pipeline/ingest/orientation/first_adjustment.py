@@ -121,7 +121,8 @@ def _with_sigmas(problem: BundleProblem, sigma: Floats, focal_sigmas: Floats | f
 
 
 def _is_suspect(free: FreeFocal, fixed: Camera) -> bool:
-    limit = max(_SUSPECT_SIGMAS * np.hypot(free.sigma, free.bias), 2.0 * TAG_SIGMA)
+    """A linear step goes about half of the way, also of that to a biased value."""
+    limit = max(_SUSPECT_SIGMAS * np.hypot(free.sigma, 0.5 * free.bias), 2.0 * TAG_SIGMA)
     return bool(abs(np.log(free.focal_px / fixed.fx)) > limit)
 
 

@@ -9,12 +9,10 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from epitransfer.pipeline.core.errors import MissingInformationError
-from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS, Camera, lens_parameters
-from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.geometry.significance import RIVAL_SHARE
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
-from epitransfer.pipeline.ingest.orientation.first_adjustment import is_nadir
+from epitransfer.pipeline.ingest.orientation.first_adjustment import DOWNWARD
 from epitransfer.pipeline.ingest.orientation.focal_evidence import AxialStretch
 from epitransfer.pipeline.ingest.orientation.lens_changes import LensChange, LensFinding, with_focal_length
 from epitransfer.pipeline.ingest.orientation.log_checks import SOURCE, LogVerdict
@@ -76,17 +74,14 @@ class _OrientedLens:
         return self.stated.sigmas.focal >= DOUBTFUL_FOCAL_SIGMA
 
     @property
-    def is_nadir(self) -> bool:
-        flight = self.found.flight
-        return is_nadir(self._rotations(flight.start_poses()), self._rotations(flight.logged_poses))
+    def looks_down(self) -> bool:
+        poses = self.found.flight.start_poses()
+        return bool(np.median([-poses[frame.frame_id].rotation[2, 2] for frame in self.frames]) > DOWNWARD)
 
     @property
     def follows_height(self) -> bool:
         """Whether the user's flying height counts for its focal length."""
-        return self.is_nadir and (self.is_doubtful or self.weigh(KnownScale()).doubt > RIVAL_SHARE)
-
-    def _rotations(self, poses: Mapping[str, CameraPose]) -> Floats:
-        return np.array([poses[frame.frame_id].rotation for frame in self.frames])
+        return self.looks_down and (self.is_doubtful or self.weigh(KnownScale()).doubt > RIVAL_SHARE)
 
     def weigh(self, scale: KnownScale) -> FocalBelief:
         """Its focal length by the stated one, the matches, its distortion, the flying height and the pitch."""
@@ -191,8 +186,8 @@ def _check_focal_length(lens: _OrientedLens, scale: KnownScale) -> LensChange | 
     needs_value = stated.is_guess or (lens.is_doubtful and source != SOURCE)
     if belief.is_refuted or (needs_value and is_narrowed):
         return _replace_focal_length(lens, belief.likeliest_px, sigma, source)
-    # From straight above, a guess scales the depths, and leaves the plan as it is.
-    if stated.is_guess and not (lens.is_nadir and all(frame.has_position for frame in lens.frames)):
+    # From above, a guess scales the depths, and hardly changes the plan.
+    if stated.is_guess and not (lens.looks_down and all(frame.has_position for frame in lens.frames)):
         return None if lens.given.overruled else LensChange(LensFinding.OPEN_FOCAL, lens.camera_id)
     sigma = belief.measure_sigma(stated.camera.fx) if belief.doubt > RIVAL_SHARE else 0.0
     if lens.given.overruled:
@@ -205,7 +200,9 @@ def _name_evidence(lens: _OrientedLens, scale: KnownScale) -> tuple[str, float]:
     if not (lens.free_focal and lens.free_focal.is_determined):
         if scale.above_ground_m and lens.follows_height:
             return "pair.above_ground_m", TAG_SIGMA
-        if lens.is_nadir and any(lens.found.flight.photo_tags[frame.frame_id].above_takeoff_m for frame in lens.frames):
+        if lens.looks_down and any(
+            lens.found.flight.photo_tags[frame.frame_id].above_takeoff_m for frame in lens.frames
+        ):
             return "the height above take-off", _FOUND_SIGMA
     return SOURCE, _FOUND_SIGMA
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 import numpy as np
 
@@ -66,7 +67,7 @@ def adjust_poses(context: Work, log: Flight, links: Sequence[Link], noise_m: Map
     tracks = build_tie_tracks(list_ties(log, links), list(priors), context.scratch, run=context.map_each)
     problem = replace(BundleProblem.from_flight(flight, tracks, run=context.map_each), threads=context.threads)
     lenses = problem.lenses
-    state, focals = _solve(problem)
+    state, focals = _solve(problem, np.array([log.logged_poses[name].rotation for name in priors]))
     adjusted = lenses.adjusted_cameras(state.lens)
     for k, (name, pose) in enumerate(log.first_poses.items()):
         camera = replace(adjusted[lenses.of_frame[k]], readout_s=pose.camera.readout_s)
@@ -81,8 +82,11 @@ def is_nadir(first: Floats, logged: Floats) -> bool:
     return look_straight_down(first) or (look_straight_down(logged) and bool(np.median(-first[:, 2, 2]) > DOWNWARD))
 
 
-def _solve(problem: BundleProblem) -> tuple[AdjustmentState, list[FreeFocal]]:
-    """Adjusts with fixed focal lengths, then frees those that are guessed or that the photos would move."""
+def _solve(problem: BundleProblem, logged: Floats) -> tuple[AdjustmentState, list[FreeFocal]]:
+    """Adjusts with fixed focal lengths, then frees those that are guessed or that the photos would move.
+
+    `logged` are the logged rotations (n, 3, 3).
+    """
     lenses = problem.lenses
     state = problem.start()
     is_guess = lenses.focal_sigmas >= GUESSED_FOCAL_SIGMA
@@ -98,11 +102,12 @@ def _solve(problem: BundleProblem) -> tuple[AdjustmentState, list[FreeFocal]]:
     free = _with_sigmas(problem, factors * lenses.sigma, np.where(is_guess, GUESSED_FOCAL_SIGMA, FREE_SIGMA))
     least_gain = _DONE * max(1.0, 0.1 * problem.n_frames)
     with_fixed_focals = replace(state)
-    focals = [] if is_guess.any() else estimate_focals(free, state, free.linearise_matches(state, ROBUST_SCALE))
+    estimate = partial(estimate_focals, free, state, logged=logged)
+    focals = [] if is_guess.any() else estimate(free.linearise_matches(state, ROBUST_SCALE))
     # One linear step falls far short of a distant rival, so that rival gets an adjustment of its own.
     has_rival = is_guess.any() or any(map(_is_suspect, focals, lenses.adjusted_cameras(state.lens)))
     if has_rival:
-        focals = estimate_focals(free, state, free.solve(state, ROBUST_SCALE, done, least_gain=least_gain))
+        focals = estimate(free.solve(state, ROBUST_SCALE, done, least_gain=least_gain))
     changes = with_fixed_focals.lens[_FOCALS]
     priors = np.array(list(map(_choose_prior, lenses.cameras, lenses.focal_sigmas, focals, changes)))
     if priors.max() == _FIXED_SIGMA and factors.max() == 1.0:

@@ -10,7 +10,6 @@ import numpy as np
 
 from epitransfer.pipeline.core.errors import MissingInformationError
 from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS, Camera, lens_parameters
-from epitransfer.pipeline.core.geometry.significance import RIVAL_SHARE
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
 from epitransfer.pipeline.ingest.orientation.first_adjustment import DOWNWARD
 from epitransfer.pipeline.ingest.orientation.focal_evidence import AxialStretch
@@ -81,7 +80,7 @@ class _OrientedLens:
     @property
     def follows_height(self) -> bool:
         """Whether the user's flying height counts for its focal length."""
-        return self.looks_down and (self.is_doubtful or self.weigh(KnownScale()).doubt > RIVAL_SHARE)
+        return self.looks_down and (self.is_doubtful or self.weigh(KnownScale()).has_rival)
 
     def weigh(self, scale: KnownScale) -> FocalBelief:
         """Its focal length by the stated one, the matches, its distortion, the flying height and the pitch."""
@@ -189,7 +188,7 @@ def _check_focal_length(lens: _OrientedLens, scale: KnownScale) -> LensChange | 
     # From above, a guess scales the depths, and hardly changes the plan.
     if stated.is_guess and not (lens.looks_down and all(frame.has_position for frame in lens.frames)):
         return None if lens.given.overruled else LensChange(LensFinding.OPEN_FOCAL, lens.camera_id)
-    sigma = belief.measure_sigma(stated.camera.fx) if belief.doubt > RIVAL_SHARE else 0.0
+    sigma = belief.measure_sigma(stated.camera.fx) if belief.has_rival else 0.0
     if lens.given.overruled:
         return LensChange(LensFinding.STATED_FOCAL, lens.camera_id, {lens.camera_id: stated}, final_sigma=sigma)
     return LensChange(LensFinding.FOCAL_SIGMA, lens.camera_id, final_sigma=sigma) if sigma else None
@@ -200,9 +199,8 @@ def _name_evidence(lens: _OrientedLens, scale: KnownScale) -> tuple[str, float]:
     if not (lens.free_focal and lens.free_focal.is_determined):
         if scale.above_ground_m and lens.follows_height:
             return "pair.above_ground_m", TAG_SIGMA
-        if lens.looks_down and any(
-            lens.found.flight.photo_tags[frame.frame_id].above_takeoff_m for frame in lens.frames
-        ):
+        tags = (lens.found.flight.photo_tags[frame.frame_id] for frame in lens.frames)
+        if lens.looks_down and any(one.above_takeoff_m for one in tags):
             return "the height above take-off", _FOUND_SIGMA
     return SOURCE, _FOUND_SIGMA
 

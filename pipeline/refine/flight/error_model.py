@@ -16,7 +16,7 @@ from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS
 from epitransfer.pipeline.core.geometry.poses import CameraPose, PoseCovariances
-from epitransfer.pipeline.core.geometry.significance import OPEN_HEADING_RAD, RIVAL_SHARE
+from epitransfer.pipeline.core.geometry.significance import OPEN_HEADING_RAD
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from epitransfer.pipeline.refine.flight.bundle_problem import BundleProblem
 from epitransfer.pipeline.refine.flight.focal_length import (
@@ -34,6 +34,8 @@ from epitransfer.pipeline.refine.sparse_cholesky import Covariances, LinearSyste
 
 # In another plausible model, no drift and no variance is larger by more than this factor. So RTK stays RTK.
 _MOST_DISTRUST = 10.0
+# No prior of a focal length counts as wider than this in the test of whether the photos determine it.
+_VAGUEST_FOCAL = 0.15
 # Sigma of all attitudes together, where they hold a tilt. Each alone is then too weak to twist the shape.
 _HELD_TILT_RAD = np.radians(0.3)
 # Sigma of an angle that is uniform around the circle.
@@ -72,8 +74,13 @@ def choose_inflation(problem: BundleProblem) -> float:
     )
 
 
-def estimate_focals(free: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> list[FreeFocal]:
-    """The focal length of each camera, one linear step away from the state. One that is no unknown is exact."""
+def estimate_focals(
+    free: BundleProblem, state: AdjustmentState, of_matches: LinearSystem, logged: Floats
+) -> list[FreeFocal]:
+    """The focal length of each camera, one linear step away from the state. One that is no unknown is exact.
+
+    The tilts of a bent model show no focal length, so the `logged` rotations (n, 3, 3), which may be NaN, count too.
+    """
     step, covariances = free.step_with_covariances(state, of_matches)
     lenses = free.lenses
     changes, variances = np.zeros((2, len(lenses.sigma)))
@@ -86,8 +93,9 @@ def estimate_focals(free: BundleProblem, state: AdjustmentState, of_matches: Lin
         focal_px = camera.fx * factor * np.exp(np.clip(changes[place] / factor, -1.0, 1.0))
         sigma = float(np.sqrt(variances[place]) / factor) if is_possible(replace(camera, fx=focal_px)) else np.inf
         own = lenses.of_frame == k
-        bias = measure_bias(CameraPose(state.placed.rotation[own], state.placed.centre[own]))
-        focals.append(FreeFocal(float(focal_px), sigma, bias))
+        both = (CameraPose(rotations[own], state.placed.centre[own]) for rotations in (state.placed.rotation, logged))
+        bias = np.nanmax([measure_bias(poses) for poses in both])
+        focals.append(FreeFocal(float(focal_px), sigma, float(bias)))
     return focals
 
 
@@ -101,12 +109,12 @@ def doubt_focal_lengths(problem: BundleProblem, state: AdjustmentState, of_match
     sigma = lenses.sigma.copy()
     sigma[places] = FREE_SIGMA
     free = replace(problem, lenses=replace(lenses, sigma=sigma), held=False, inflation=problem.options.most_inflation)
-    focals = estimate_focals(free, state, of_matches) if len(places) else []
+    focals = estimate_focals(free, state, of_matches, problem.logged.rotation) if len(places) else []
     sigma = lenses.sigma.copy()
     for place in places:
         k = place // len(LENS_PARAMETERS)
         belief = FocalBelief.of(lenses.cameras[k], max(sigma[place], TAG_SIGMA)).observe_photos(focals[k])
-        if focals[k].is_determined and belief.doubt > RIVAL_SHARE:
+        if focals[k].is_determined and belief.has_rival:
             sigma[place] = max(sigma[place], GUESSED_FOCAL_SIGMA, belief.measure_sigma(belief.stated_px))
     return replace(problem, lenses=replace(lenses, sigma=sigma))
 
@@ -128,7 +136,7 @@ def find_open_focal_lengths(problem: BundleProblem, state: AdjustmentState, of_m
     variance = np.diag(free.covariances(state, of_matches).block(free.key_of_lens)) * count_surplus(problem)
     # A prior that an earlier round has widened must not make a vague result count as determined.
     # Beside a larger sigma, noise in the logged heights passes for a longer lens.
-    prior = np.minimum(sigma[unknown], GUESSED_FOCAL_SIGMA)
+    prior = np.minimum(sigma[unknown], _VAGUEST_FOCAL)
     return is_focal & ~is_determined(np.sqrt(variance), prior, problem.options.open_focal_share)
 
 

@@ -8,7 +8,7 @@ A stated focal length may be a blunder, so its posterior may have two modes. It 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 from numpy.typing import ArrayLike
@@ -46,6 +46,7 @@ _MEASURED_RADIUS = 0.8
 _RADIAL = np.isin(LENS_PARAMETERS, ("k1", "k2", "k3"))
 # A focal length whose logarithm differs by more is that of another lens, however unsure the stated one is.
 _FAR = 0.45
+_RAISED_DOUBT = 1.5
 _WITHIN_ONE_SIGMA = 0.683
 # The grid resolves no smaller sigma.
 _LEAST_SIGMA = 0.01
@@ -98,8 +99,8 @@ def measure_bias(poses: CameraPose) -> float:
     path = poses.centre - poses.centre.mean(axis=0)
     if np.linalg.norm(path @ mean_axis) > np.sin(_ACROSS_RAD) * np.linalg.norm(path):
         return 0.0
-    tilt_rad = np.sqrt(np.mean(np.sum((axes - mean_axis) ** 2, axis=1)))
-    return float(_NADIR_BIAS * (_STEADY_RAD / max(tilt_rad, _STEADY_RAD)) ** 2)
+    tilt_rad = np.quantile(np.linalg.norm(axes - np.median(axes, axis=0), axis=1), _WITHIN_ONE_SIGMA)
+    return float(_NADIR_BIAS * (_STEADY_RAD / np.maximum(tilt_rad, _STEADY_RAD)) ** 2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +111,7 @@ class FocalBelief:
     probabilities: Floats  # (g,)
     stated_px: float
     stated_sigma: float  # As a share
+    prior_doubt: float = 0.0  # `doubt` before any evidence
 
     @classmethod
     def of(cls, stated: Camera, sigma: float) -> FocalBelief:
@@ -125,12 +127,13 @@ class FocalBelief:
             of_any_value = student_density(np.log(stated.fx / usual_px), _FALSE_SCATTER)
             of_blunder = 0.5 * (of_crop + of_any_value)
             density = density * ((1.0 - blunder_share) * normal_density(error, sigma) + blunder_share * of_blunder)
-        return cls(focals_px, density / density.sum(), stated.fx, sigma)
+        prior = cls(focals_px, density / density.sum(), stated.fx, sigma)
+        return replace(prior, prior_doubt=prior.doubt)
 
     def observe(self, likelihood: Floats) -> FocalBelief:
         """The belief after evidence that has this likelihood (g,) for each focal length."""
         density = self.probabilities * likelihood
-        return FocalBelief(self.focals_px, density / density.sum(), self.stated_px, self.stated_sigma)
+        return replace(self, probabilities=density / density.sum())
 
     def observe_photos(self, free: FreeFocal | None) -> FocalBelief:
         """The belief after an adjustment, if there was one."""
@@ -166,6 +169,11 @@ class FocalBelief:
         return np.asarray(np.abs(np.log(self.focals_px / self.stated_px)) > limit)
 
     @property
+    def has_rival(self) -> bool:
+        """Whether evidence speaks against the stated value. A rare lens is not doubted for that alone."""
+        return self.doubt > max(RIVAL_SHARE, _RAISED_DOUBT * self.prior_doubt)
+
+    @property
     def is_refuted(self) -> bool:
         """Whether the stated value is more likely wrong than right."""
         return self.doubt > 0.5
@@ -174,7 +182,7 @@ class FocalBelief:
         """The sigma of a value, as a share. It spans the stated value and its rival, unless one is ruled out."""
         errors = np.abs(np.log(self.focals_px / focal_px))
         sigma = float(np.quantile(errors, _WITHIN_ONE_SIGMA, weights=self.probabilities, method="inverted_cdf"))
-        if not RIVAL_SHARE < self.doubt < 1.0 - RIVAL_SHARE:
+        if not self.has_rival or self.doubt > 1.0 - RIVAL_SHARE:
             return sigma
         of_rival = self.probabilities * (self._is_far != self.is_refuted)
         return max(sigma, sigma_from_reach(float(np.quantile(errors, 0.5, weights=of_rival, method="inverted_cdf"))))

@@ -29,6 +29,8 @@ _GIMBAL = np.radians(2.5), 0.02
 _MOUNT = np.radians(5.0), 0.3
 # The sine of the steepest path that counts as level.
 _LEVEL_SINE = 0.5
+# Fewer logged tilts do not tell a bend from their noise.
+_FEWEST_TILTS = 4
 
 
 @dataclass(frozen=True)
@@ -58,6 +60,7 @@ class AxialStretch:
         cameras = self.flight.start_cameras()
         drops_m = []
         heights_m = []
+        depths = []
         for name, up, way, stretch in self._views:
             points = self.flight.tie_points.get(name)
             height_m = known_m or self.flight.photo_tags[name].above_takeoff_m
@@ -69,13 +72,30 @@ class AxialStretch:
             if below > 0.0:
                 drops_m.append(unit_m * below / np.sqrt(of_plane * of_path))
                 heights_m.append(height_m)
+                depths.append(below)
         if not drops_m:
             return np.ones(len(self.focals_px))
         errors = np.log(np.median(np.array(drops_m) / np.array(heights_m)[:, None], axis=0))
         if known_m:
             return student_density(errors, TAG_SIGMA, degrees=6.0)
         relief = np.hypot(_RELIEF_M / np.median(heights_m), np.where(errors < 0.0, _HIGHER_SHARE, _LOWER_SHARE))
-        return student_density(errors / relief, 1.0, degrees=3.0)
+        sigma = np.hypot(relief, self._measure_bend() * np.median(depths))
+        return student_density(errors / sigma, 1.0, degrees=3.0)
+
+    def _measure_bend(self) -> float:
+        """By how much the model tilts against the log along its path, rad per unit; 0 without logged tilts.
+
+        Such a turn passes for parallax, so it is an error of the inverse depths.
+        """
+        poses = self.flight.start_poses()
+        centres = np.array([poses[name].centre for name, *_ in self._views])
+        logged = self.flight.logged_poses
+        tilts = np.array([poses[name].rotation @ (up - logged[name].rotation[2]) for name, up, *_ in self._views])
+        is_logged = np.isfinite(tilts[:, 0])
+        if is_logged.sum() < _FEWEST_TILTS:
+            return 0.0
+        path = centres[is_logged] - centres[is_logged].mean(axis=0)
+        return float(np.linalg.norm(tilts[is_logged].T @ path) / np.sum(path**2))
 
     def weigh_pitch(self) -> Floats:
         """(g,) likelihood of the stated angles between the optical axis and the vertical."""

@@ -4,10 +4,12 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from scipy.spatial.transform import Rotation
 
 from epitransfer.pipeline.core.errors import MissingInformationError
 from epitransfer.pipeline.core.flight import PhotoTags
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame, LoggedFlight
+from epitransfer.pipeline.ingest.orientation.focal_evidence import AxialStretch
 from epitransfer.pipeline.ingest.orientation.lens_changes import apply_lens_changes, describe_lens_changes
 from epitransfer.pipeline.ingest.orientation.lens_checks import (
     KnownScale,
@@ -94,6 +96,23 @@ def test_looking_down_the_height_above_take_off_gives_the_focal_length():
     lens = revise(tagged(with_focal(1000.0), GUESSED), looking_down_with(1100.0, HEIGHT_M))
     assert lens.camera.fx == pytest.approx(LENS.fx, rel=0.05)
     assert lens.source == "the height above take-off"
+
+
+@pytest.mark.parametrize("is_bent", [False, True])
+def test_the_depths_of_a_model_that_bends_against_its_gimbal_refute_no_focal_length(is_bent):
+    """Cameras that turn towards their way by 0.7 of the parallax make the ground seem over three times as far."""
+    turns = {name: np.cross(pose.centre, (0.0, 0.0, 0.7 * is_bent / HEIGHT_M)) for name, pose in NADIR.items()}
+    mean_turn = np.mean(list(turns.values()), axis=0)
+    model = {
+        name: replace(pose, rotation=Rotation.from_rotvec(turns[name] - mean_turn).as_matrix() @ pose.rotation)
+        for name, pose in NADIR.items()
+    }
+    points = np.tile((LENS.cx, LENS.cy, HEIGHT_M / 0.3), (30, 1))
+    found = orientation_of(model, NADIR, focal_sigma=0.3, tags=PhotoTags(above_takeoff_m=HEIGHT_M))
+    found = replace(found, flight=replace(found.flight, tie_points=dict.fromkeys(NADIR, points)))
+    stretch = AxialStretch(found.flight, list(NADIR), LENS.fx * np.array([0.3, 1.0]))
+    of_shorter, of_stated = stretch.weigh_height(1.0, None)
+    assert (of_shorter < 2.0 * of_stated) == is_bent
 
 
 def test_looking_down_a_known_height_overrules_that_above_take_off():

@@ -312,7 +312,7 @@ bench-truth: $(READY)
 	$(MAKE) data FLIGHTS='$(filter-out mirafiori,$(or $(FLIGHTS),swindale h20t sheffield seneca chia lewis weedon))'
 	$(BIN)/python -m benchmarks.flights.hidden_truth $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/truth}" $(OPTIONS)
 
-# Takes about 20 CPU minutes. OPTIONS='--half unseen' maps the flights that set no rule.
+# Takes about 20 CPU minutes. OPTIONS='--half unseen' maps the other half of the flights.
 bench-blind: $(READY)
 	$(call claim,runs/blind)
 	$(MAKE) data FLIGHTS='campus lewis h20t seneca weedon fields chia sheffield swindale deer'

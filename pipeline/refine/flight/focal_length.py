@@ -55,7 +55,8 @@ _SPURIOUS_SIGMA = DETERMINED_SHARE * GUESSED_FOCAL_SIGMA
 # Wind, heat and a rolling shutter move the free focal length of a steady camera that looks down by this sigma.
 _NADIR_BIAS = 0.4
 # A camera is steady if its axis tilts by less than the first angle, and moves across it within the second.
-_STEADY_RAD, _ACROSS_RAD = np.radians(2.0), np.radians(25.0)
+_STEADY_RAD = np.radians(2.0)
+_ACROSS_RAD = np.radians(25.0)
 
 
 def is_determined(sigma: ArrayLike, prior_sigma: ArrayLike, share: float = DETERMINED_SHARE) -> Bools:

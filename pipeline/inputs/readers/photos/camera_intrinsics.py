@@ -180,7 +180,8 @@ def _from_stated_crop(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCa
     tagged = size if exif.pixel_size == (width, height) else exif.pixel_size
     whole = camera_from_tags(replace(exif, pixel_size=tagged), replace(xmp, standard={}), *size)
     old = whole.camera
-    cx, cy = old.cx - left * old.width, old.cy - top * old.height
+    cx = old.cx - left * old.width
+    cy = old.cy - top * old.height
     camera = replace(old, width=width, height=height, cx=cx, cy=cy, readout_s=(bottom - top) * old.readout_s)
     return replace(whole, camera=camera, source=f"{whole.source}, cropped as tagged")
 

@@ -118,5 +118,6 @@ FRAMES = TableSchema(
             "Null if the log does not show it.",
             nullable=True,
         ),
+        text("gyro_track", "The turns by which the rows of the image are corrected: JSON.", nullable=True),
     ),
 )

@@ -172,7 +172,8 @@ def _mask_photos(job: IngestJob, flight: LoggedFlight) -> tuple[LoggedFlight, li
         if frame.usable:
             camera = flight.lenses[frame.camera_id].camera
             size = camera.width, camera.height
-            photos[frame.frame_id] = MaskedPhoto(flight.images[frame.frame_id], size, frame.tags.orientation)
+            image = flight.images[frame.frame_id]
+            photos[frame.frame_id] = MaskedPhoto(image, size, frame.tags.orientation, frame.gyro_track)
     paths = {frame.frame_id: frame.image for frame in flight.frames}
     masks = find_masks(inputs.photo_files, job.config.masks, as_list(job.config.photos))
     patterns, mask_notes = add_masks(job.work, paths, photos, masks, inputs.photo_root, folder)

@@ -42,6 +42,7 @@ from epitransfer.pipeline.ingest.orientation.survey_placement import (
 )
 from epitransfer.pipeline.ingest.orientation.surveyed_model import SurveyedModel, select_largest_part
 from epitransfer.pipeline.inputs.control_points import (
+    MarkablePhotos,
     control_datum,
     frame_at_survey,
     is_checkpoint,
@@ -94,7 +95,7 @@ class FreeModel:
     """A model that its positions do not hold."""
 
     poses: Mapping[str, FirstPose]  # Of one connected part
-    images: Mapping[str, str]  # The path of each frame of the flight
+    photos: MarkablePhotos  # All of the flight
     facts: IngestFacts
     common_sigma_m: Floats  # (3,) of the place that its positions give it
 
@@ -102,9 +103,10 @@ class FreeModel:
     def of(cls, model: OrientedFlight, logged: IngestFacts) -> FreeModel:
         """The largest part of an orientation; `logged` are the facts before that."""
         poses = select_largest_part(model.found)
-        images = {frame.frame_id: frame.image for frame in model.log.frames}
+        paths = {frame.frame_id: frame.image for frame in model.log.frames}
+        photos = MarkablePhotos(paths, {frame.frame_id: frame.gyro_track for frame in model.log.frames})
         common_m = np.median([find_common_sigmas(model.found, name) for name in poses], axis=0)
-        return cls(poses, images, logged | IngestFacts.of(describe_model(model)), common_m)
+        return cls(poses, photos, logged | IngestFacts.of(describe_model(model)), common_m)
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,7 +152,7 @@ def read_known_scale(
 def _fit_lengths(site: KnownSite, model: FreeModel, distances: str | Sequence[Any]) -> tuple[float, float]:
     """The scale of the model, and its sigma as a share."""
     cameras = {name: pose.camera for name, pose in model.poses.items()}
-    marked, _ = match_marked_lengths(distances, site.control_points(), model.images, cameras)
+    marked, _ = match_marked_lengths(distances, site.control_points(), model.photos, cameras)
     return marked.measure(model.poses, cameras, FIRST_MISS_RAD).fit_scale()
 
 
@@ -177,7 +179,7 @@ def _fit_control(site: KnownSite, model: FreeModel, named: str, geoid: float | s
         datum = control_datum(named, stated, facts, geoid)
         _, places, _ = load_places(named, stated, with_map_datum(facts, datum), geoid, "refine")
     cameras = {name: pose.camera for name, pose in model.poses.items()}
-    points, _ = match_observations(listed, places, 1.0, model.images, cameras)
+    points, _ = match_observations(listed, places, 1.0, model.photos, cameras)
     fit = fit_survey([point for point in points if not is_checkpoint(point.name)], model.poses, named)
     return _FittedControl(fit, facts, datum, is_site)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +36,7 @@ from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.inputs.readers.archives import is_packed
 from epitransfer.pipeline.inputs.readers.files import ImageNames, find_reference_files
+from epitransfer.pipeline.inputs.readers.photos.gyro_correction import GyroTrack
 from epitransfer.pipeline.inputs.readers.text.control_points import GcpImagePoint, GcpList, load_control_points
 from epitransfer.pipeline.inputs.readers.text.known_lengths import surveyed_list
 from epitransfer.pipeline.inputs.readers.text.positions_crs import coordinate_units_m
@@ -130,6 +131,33 @@ def site_coordinates_m(listed: GcpList, stated: str | None = None, section: str 
     return np.array([point.xyz for point in listed.points]) * metres_per_unit(crs)
 
 
+@dataclass(frozen=True, slots=True)
+class MarkablePhotos:
+    """The files that the rows of a list name, and in which their pixels are measured."""
+
+    paths: Mapping[str, str]  # Of every image, by frame_id
+    gyro_tracks: Mapping[str, str | None] = field(default_factory=dict)  # See `PhotoRecord`
+
+    @classmethod
+    def of(cls, frames: pa.Table) -> MarkablePhotos:
+        """From the table `frames`."""
+        rows = frames.select([name for name in frames.column_names if name in {"frame_id", "image", "gyro_track"}])
+        by_name = {row["frame_id"]: row for row in rows.to_pylist()}
+        paths = {name: row["image"] for name, row in by_name.items()}
+        return cls(paths, {name: row.get("gyro_track") for name, row in by_name.items()})
+
+    def find_track(self, frame: str) -> GyroTrack | None:
+        """None if a run sees the pixels of this frame as they are stored."""
+        text = self.gyro_tracks.get(frame)
+        return GyroTrack.from_json(text) if text else None
+
+    def correct_mark(self, frame: str, mark: GcpImagePoint) -> Floats:
+        """(2,) the pixel at which a run sees a mark."""
+        stored = np.array([mark.u_px, mark.v_px])
+        track = self.find_track(frame)
+        return track.find_corrected(stored) if track else stored
+
+
 def find_visible_points(
     work: Work,
     listed: GcpList,
@@ -141,17 +169,12 @@ def find_visible_points(
     needs_control: bool,
 ) -> list[GroundControlPoint]:
     """As `match_observations`, with a warning of skipped rows. With `needs_control`, checkpoints are not enough."""
-    points, left_out = match_observations(listed, places, sigma_m, image_paths(frames), cameras)
+    points, left_out = match_observations(listed, places, sigma_m, MarkablePhotos.of(frames), cameras)
     for row, why in list(left_out.items())[:1]:
         work.warn(f"control points: {pluralize(len(left_out), 'row')} not used, for example {row}: {why}")
     if needs_control and all(is_checkpoint(point.name) for point in points):
         raise _not_visible_error(listed, left_out, cameras)
     return points
-
-
-def image_paths(frames: pa.Table) -> dict[str, str]:
-    """The path of each image of `frames`, by frame_id."""
-    return dict(zip(*(frames.column(name).to_pylist() for name in ("frame_id", "image")), strict=True))
 
 
 def warn_of_height_unit(work: Work, listed: GcpList, stated: str | None, section: str) -> None:
@@ -190,13 +213,14 @@ def _places_in_enu(
 
 
 def match_observations(
-    listed: GcpList, places: Floats, sigma_m: float, images: Mapping[str, str], cameras: Mapping[str, Camera]
+    listed: GcpList, places: Floats, sigma_m: float, photos: MarkablePhotos, cameras: Mapping[str, Camera]
 ) -> tuple[list[GroundControlPoint], dict[str, str]]:
     """Finds the frames that show each point.
 
-    `images` has the path of every image, `cameras` those of usable frames, both by frame_id. Returns the visible points
-    in the order of the list, and the reason for each skipped row.
+    `cameras` are those of the usable frames, by frame_id. Returns the visible points in the order of the list, and the
+    reason for each skipped row.
     """
+    images = photos.paths
     names = ImageNames(images)
     left_out: dict[str, str] = {}
     seen: list[list[tuple[str, GcpImagePoint]]] = [[] for _ in listed.points]
@@ -222,7 +246,7 @@ def match_observations(
             place,
             point.sigma_horizontal_m or sigma_m,
             tuple(frame for frame, _ in of),
-            np.array([(sighting.u_px, sighting.v_px) for _, sighting in of]),
+            np.array([photos.correct_mark(frame, sighting) for frame, sighting in of]),
             point.sigma_vertical_m or sigma_m,
             ListedPoint(
                 xyz=[*map(float, point.xyz)],

@@ -20,6 +20,7 @@ from epitransfer.pipeline.core.points.reprojection import points_transform
 from epitransfer.pipeline.core.progress import ProgressReporter, pluralize, say
 from epitransfer.pipeline.core.workers.executors import local_executor
 from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.inputs.control_points import MarkablePhotos
 from epitransfer.pipeline.inputs.images.image_files import image_files
 from epitransfer.pipeline.inputs.readers.files import ImageNames
 from epitransfer.pipeline.inputs.readers.text.positions_crs import CRS_FORMS, parse_crs_line
@@ -115,13 +116,17 @@ def _load_map(run: Path) -> tuple[PosedMap, dict[str, str]]:
     files = image_files(tables["frames"], facts.ingest.photo_root or "", folder.output_path("images"), folder.cache)
     flight, refined = Flight.from_tables(tables, files), tables["poses"].filter(tables["poses"].column("refined"))
     frames = numpy_column(refined, "frame_id").tolist()
-    photos = [PosedPhoto(name, files[name], flight.cameras[name], flight.refined_poses[name]) for name in frames]
+    stored = MarkablePhotos.of(tables["frames"])
+    photos = [
+        PosedPhoto(name, files[name], flight.cameras[name], flight.refined_poses[name], stored.find_track(name))
+        for name in frames
+    ]
     transform = points_transform(points, stored_configuration(folder).value("ingest.geoid"), facts)
     ground = MappedGround(transform.enu_from_crs(coordinates(sample_points(points, (), _GROUND_POINTS))))
     origin = facts.ingest.origin and with_map_datum(facts.ingest, facts.refine.map_datum).origin
     frame = None if origin is None else frame_at(origin)
     sigma_m = float(np.median(numpy_columns(refined, ("sigma_east_m", "sigma_north_m"))))
-    paths = dict(zip(*(tables["frames"].column(name).to_pylist() for name in ("frame_id", "image")), strict=True))
+    paths = stored.paths
     names = ImageNames(paths)
     short = {name: posixpath.basename(path) for name, path in paths.items()}
     images = {name: one if names.find_frames(one) == (name,) else paths[name] for name, one in short.items()}

@@ -11,7 +11,7 @@ from epitransfer.pipeline.core.geodesy.map_datum import MapDatum
 from epitransfer.pipeline.core.geodesy.vertical_datums import TAKEOFF
 from epitransfer.pipeline.inputs.control_points import (
     GroundControlPoint,
-    image_paths,
+    MarkablePhotos,
     is_checkpoint,
     match_observations,
     site_coordinates_m,
@@ -72,8 +72,8 @@ def _load_control(
     if is_engineering(listed.crs) and context.facts_of(IngestFacts).world != LOCAL_WORLD:
         from epitransfer.pipeline.refine.control.site_calibration import calibrate_site  # noqa: PLC0415 - as above
 
-        images = image_paths(context.read("frames"))
-        marked, _ = match_observations(listed, site_coordinates_m(listed), config.control_sigma_m, images, log.cameras)
+        photos = MarkablePhotos.of(context.read("frames"))
+        marked, _ = match_observations(listed, site_coordinates_m(listed), config.control_sigma_m, photos, log.cameras)
         control = [point for point in marked if not is_checkpoint(point.name)]
         site = calibrate_site(control, adjust_freely(), named)
         context.record_facts(RefineFacts(site_grid=site))
@@ -84,7 +84,7 @@ def _load_lengths(context: Context, config: RefineConfig, log: Flight) -> Marked
     if not config.distances:
         return None
     lengths, warnings = match_marked_lengths(
-        config.distances, config.control_points, image_paths(context.read("frames")), log.cameras
+        config.distances, config.control_points, MarkablePhotos.of(context.read("frames")), log.cameras
     )
     for text in warnings:
         context.warn(text)

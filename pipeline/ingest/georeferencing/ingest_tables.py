@@ -39,7 +39,7 @@ _GEODETIC = ("latitude_deg", "longitude_deg")
 _POSE = ("east_m", "north_m", "up_m", "yaw_deg", "pitch_deg", "roll_deg")
 _QUATERNION = ("qw", "qx", "qy", "qz")
 PLAIN_FIELDS = (
-    "frame_id", "camera_id", "image", "image_sha256", "fixed_pattern", "time_source", "height_datum",
+    "frame_id", "camera_id", "image", "image_sha256", "fixed_pattern", "gyro_track", "time_source", "height_datum",
     "above_takeoff_m", "geoid_m", "pose_source", "logged_source", "position_replaced", "sortie", "usable", "problem",
 )  # fmt: skip
 """The fields of a `Frame` that are columns of `frames`."""

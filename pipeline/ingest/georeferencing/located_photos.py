@@ -157,6 +157,7 @@ def _describe_photo(record: PhotoRecord, root: str, clock_offset_s: float) -> Fr
         image=relative_to(record.location, root),
         image_sha256=record.sha256,
         other_lenses={relative_to(other.location, root): other.sha256 for other in record.other_lenses},
+        gyro_track=record.gyro_track,
         time_ns=pa.scalar(time, pa.timestamp("ns", "UTC")).value,
         time_source=record.time_source,
         above_takeoff_m=record.relative_m,

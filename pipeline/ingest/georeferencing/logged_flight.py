@@ -46,6 +46,7 @@ class Frame:
     image_sha256: str = ""
     other_lenses: Mapping[str, str] = field(default_factory=dict)  # The checksums of their images, by path
     fixed_pattern: str | None = None  # The file with what is fixed or masked in the image
+    gyro_track: str | None = None  # See `PhotoRecord`
     time_ns: int | None = None  # Of the exposure, since 1970 UTC
     time_source: str = ""
     centre_m: Floats = field(default_factory=_unknown(3))  # East, north, up

@@ -25,10 +25,13 @@ from epitransfer.pipeline.inputs.readers.files import (
     without_suffix,
 )
 from epitransfer.pipeline.inputs.readers.mask_names import is_in_mask_folder, masked_name
+from epitransfer.pipeline.inputs.readers.photos.gyro_correction import GyroTrack, correct_rows
 from epitransfer.pipeline.inputs.readers.photos.mask_images import MaskDoubt, read_mask, turn_as_stored
 
 # A resized mask has the shape of its photo within this share.
 _SAME_SHAPE = 0.02
+# A pixel is hidden if less of it shows the scene.
+_SHOWN_SHARE = 0.9
 _Size = tuple[int, int]
 # The orientation tags that exchange width and height.
 _QUARTER_TURNS = (5, 6, 7, 8)
@@ -68,16 +71,17 @@ class MaskedPhoto:
     file: ImageFile
     size: _Size  # width and height
     orientation: int = 1  # its EXIF tag
+    gyro_track: str | None = None  # see `PhotoRecord`
 
 
 def add_masks(
     work: Work, paths: Mapping[str, str], photos: Mapping[str, MaskedPhoto], masks: MaskFiles, root: str, folder: Path
 ) -> tuple[dict[str, str], list[str]]:
-    """The new `fixed_pattern` of each of the usable `photos` that has a mask, by frame; and warnings.
+    """The new `fixed_pattern` of each of the usable `photos` that has a mask or a margin, by frame; and warnings.
 
     `paths` lead from the folder `root` to the images of all frames. `folder` is `images` of the run; it gets the files.
     """
-    if not masks.files:
+    if not (masks.files or any(photo.gyro_track for photo in photos.values())):
         return {}, []
     sizes = {name: photo.size for name, photo in photos.items()}
     tags = {name: photo.orientation for name, photo in photos.items()}
@@ -86,8 +90,9 @@ def add_masks(
     jobs = {}
     for name, photo in photos.items():
         named = [_Mask(file, (photo.orientation, 1)) for file in own.get(name, ())]
-        if some := (*named, *shared[photo.size]):
-            jobs[name] = photo.file.pattern, photo.size, some
+        some = (*named, *shared[photo.size])
+        if some or photo.gyro_track:
+            jobs[name] = photo.file.pattern, photo.size, some, photo.gyro_track
     distinct = list(dict.fromkeys(jobs.values()))
     stored = dict(zip(distinct, work.map_each(partial(_store, folder), distinct, "masks"), strict=True))
     patterns = {name: stored[job] for name, job in jobs.items()}
@@ -171,9 +176,9 @@ def _assign_to_cameras(
     return shared
 
 
-def _store(folder: Path, job: tuple[str, _Size, Sequence[_Mask]]) -> _MaskedPattern:
+def _store(folder: Path, job: tuple[str, _Size, Sequence[_Mask], str | None]) -> _MaskedPattern:
     """Writes the pattern of some photos with their masks."""
-    pattern, size, masks = job
+    pattern, size, masks, gyro_track = job
     hidden, uses = [], []
     for mask in masks:
         image = read_mask(mask.file)
@@ -184,6 +189,10 @@ def _store(folder: Path, job: tuple[str, _Size, Sequence[_Mask]]) -> _MaskedPatt
         hidden.append(np.ascontiguousarray(turn_as_stored(image.hidden, fitting[0])))
         is_turn_assumed = 1 < fitting[0] <= _QUARTER_TURNS[-1] and 1 in fitting
         uses.append(_Use(mask.file, not image.hidden.any(), is_turn_assumed, image.doubt))
+    if gyro_track:
+        # The masks move with the rows, and the margin that no row saw is hidden too.
+        stored = add_obstacles("", [np.zeros((1, 1), np.bool_), *hidden], size).obstacles
+        hidden = [correct_rows(np.where(stored, 0.0, 1.0), GyroTrack.from_json(gyro_track)) < _SHOWN_SHARE]
     joined = add_obstacles(pattern, hidden, size)
     return _MaskedPattern(joined.save(folder), bool(np.all(joined.obstacles)), tuple(uses))
 

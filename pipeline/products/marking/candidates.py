@@ -11,7 +11,6 @@ import numpy as np
 
 from epitransfer.pipeline.core.geometry.arrays import Bytes, Floats
 from epitransfer.pipeline.core.workers.work import Work
-from epitransfer.pipeline.inputs.images.reading import read_colour
 from epitransfer.pipeline.products.marking.ground_views import GroundSquare, MappedGround, PosedPhoto
 from epitransfer.pipeline.products.marking.targets import Target, TargetKind, find_targets
 
@@ -64,7 +63,7 @@ def _look_into_photo(
     look: Callable[[PosedPhoto, Bytes, Request], Answer], job: tuple[PosedPhoto, list[Request]]
 ) -> list[Answer]:
     photo, requests = job
-    colours = read_colour(photo.image)
+    colours = photo.read_colour()
     return [look(photo, colours, request) for request in requests]
 
 

@@ -15,6 +15,9 @@ from epitransfer.pipeline.core.geometry.arrays import Bools, Bytes, Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.inputs.control_points import GroundControlPoint
+from epitransfer.pipeline.inputs.images.reading import read_colour, read_file
+from epitransfer.pipeline.inputs.readers.photos.gyro_correction import GyroTrack
+from epitransfer.pipeline.inputs.readers.photos.image_decoding import decode_stored_values
 from epitransfer.pipeline.refine.control.gcp_solver import PixelRays, triangulate
 
 _NEIGHBOURS = 9  # Points that give the height of a place
@@ -27,20 +30,32 @@ _MOST_COARSENESS = 3.0  # Pixels of a photo over those of the best one
 
 @dataclass(frozen=True, slots=True)
 class PosedPhoto:
-    """A photo with its refined lens and pose."""
+    """A photo with its refined lens and pose. Its pixels are the stored ones, in which other programs mark it too."""
 
     frame_id: str
     image: ImageFile
     camera: Camera
     pose: CameraPose
+    gyro_track: GyroTrack | None = None
+
+    def read_colour(self) -> Bytes:
+        """Red, green and blue (height, width, 3)."""
+        if self.gyro_track:
+            return decode_stored_values(read_file(self.image), cv2.IMREAD_COLOR_RGB)
+        return read_colour(self.image)
+
+    def rays(self, pixels: Floats) -> Floats:
+        """Rays (..., 3) of pixels (..., 2), on the axes of the camera."""
+        return self.camera.rays(self.gyro_track.find_corrected(pixels) if self.gyro_track else pixels)
 
     def project(self, places_m: Floats) -> Floats:
         """Pixels (..., 2) of places (..., 3) in ENU; NaN behind the camera."""
-        return self.camera.project((places_m - self.pose.centre) @ self.pose.rotation)
+        pixels = self.camera.project((places_m - self.pose.centre) @ self.pose.rotation)
+        return self.gyro_track.find_stored(pixels) if self.gyro_track else pixels
 
     def direction(self, pixel: Floats) -> Floats:
         """The unit ray (3,) of a pixel, in ENU."""
-        ray = self.pose.rotation @ self.camera.rays(pixel)
+        ray = self.pose.rotation @ self.rays(pixel)
         return ray / np.linalg.norm(ray)
 
     def pixel_m(self, place_m: Floats) -> float:
@@ -140,7 +155,7 @@ def intersect_marks(photos: Sequence[PosedPhoto], pixels: Floats, near_m: Floats
 
     `near_m` gives the height if the rays do not.
     """
-    xy = np.array([photo.camera.rays(pixel)[:2] for photo, pixel in zip(photos, pixels, strict=True)])
+    xy = np.array([photo.rays(pixel)[:2] for photo, pixel in zip(photos, pixels, strict=True)])
     rays = PixelRays.of(xy, [photo.camera for photo in photos], [photo.pose for photo in photos])
     guess = GroundControlPoint("", near_m, 100.0, (), pixels, sigma_vertical_m=1.0)
     place, _ = triangulate(guess, rays, near_m)

@@ -109,7 +109,7 @@ def _describe_mark(view: PointSighting, image: str) -> dict[str, Any]:
 def _describe_view(view: PointSighting, image: str, powers: _Powers) -> dict[str, Any]:
     left, top, width, height = view.crop.box_px
     pixels = np.stack(np.meshgrid(np.linspace(0.0, width, 9) + left, np.linspace(0.0, height, 9) + top), axis=-1)
-    xy = view.photo.camera.rays(pixels)[..., :2]
+    xy = view.photo.rays(pixels)[..., :2]
     has_ray = np.isfinite(xy).all(axis=-1)
     middle = xy[has_ray].mean(axis=0)
     terms = np.prod((xy[has_ray] - middle)[:, None] ** np.array(powers), axis=2)

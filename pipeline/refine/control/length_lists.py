@@ -11,7 +11,7 @@ import numpy as np
 from epitransfer.pipeline.core.errors import MissingInformationError
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.progress import pluralize
-from epitransfer.pipeline.inputs.control_points import GroundControlPoint, match_observations
+from epitransfer.pipeline.inputs.control_points import GroundControlPoint, MarkablePhotos, match_observations
 from epitransfer.pipeline.inputs.readers.text.control_points import GcpList, load_control_points, point_key
 from epitransfer.pipeline.inputs.readers.text.known_lengths import KnownLength, load_lengths, surveyed_list
 from epitransfer.pipeline.refine.control.length_scale import MarkedLengths
@@ -38,9 +38,9 @@ def read_length_lists(distances: _Setting, control_points: str | None) -> tuple[
 
 
 def match_marked_lengths(
-    distances: _Setting, control_points: str | None, images: Mapping[str, str], cameras: Mapping[str, Camera]
+    distances: _Setting, control_points: str | None, photos: MarkablePhotos, cameras: Mapping[str, Camera]
 ) -> tuple[MarkedLengths, list[str]]:
-    """The lengths with their marks in the frames that have `cameras`, and warnings. `images` has their paths."""
+    """The lengths with their marks in the frames that have `cameras`, and warnings."""
     (lengths, lists), points, warnings = (
         read_length_lists(distances, control_points),
         dict[str, GroundControlPoint](),
@@ -52,7 +52,7 @@ def match_marked_lengths(
         warnings += [] if is_survey else [f"known lengths: {listed.where}: {text}" for text in listed.losses]
         if not listed.points:
             continue
-        found, left_out = match_observations(listed, np.zeros((len(listed.points), 3)), 1.0, images, cameras)
+        found, left_out = match_observations(listed, np.zeros((len(listed.points), 3)), 1.0, photos, cameras)
         points = {point.name.casefold(): point for point in found} | points
         if left_out and not is_survey:
             row, why = next(iter(left_out.items()))

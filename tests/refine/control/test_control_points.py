@@ -31,6 +31,7 @@ from epitransfer.pipeline.core.geometry.cameras import Camera, LensSigmas
 from epitransfer.pipeline.core.geometry.poses import CameraPose, PoseSigmas
 from epitransfer.pipeline.inputs.control_points import (
     GroundControlPoint,
+    MarkablePhotos,
     _places_in_enu,
     load_surveyed_points,
     match_observations,
@@ -294,7 +295,9 @@ def seen_by(*images: str, u: float = 10.0, v: float = 20.0) -> GcpList:
     ],
 )
 def test_photos_are_known_by_name(image: str, frame: str) -> None:
-    marks, left_out = match_observations(seen_by(image), np.zeros((1, 3)), 0.05, PHOTOS, dict.fromkeys(PHOTOS, SMALL))
+    marks, left_out = match_observations(
+        seen_by(image), np.zeros((1, 3)), 0.05, MarkablePhotos(PHOTOS), dict.fromkeys(PHOTOS, SMALL)
+    )
     assert [mark.frames for mark in marks] == [(frame,)]
     assert not left_out
 
@@ -304,7 +307,7 @@ def test_rows_of_no_photo_are_told_and_left_out() -> None:
         seen_rows("DJI_0001.JPG", "DJI_0003.JPG", "DJI_0099.JPG", "a/dji_0001.jpg")
         + "738669 4153830 154 10 20 DJI_0099.JPG\n"
     )
-    marks, left_out = match_observations(found, np.zeros((2, 3)), 0.05, PHOTOS, {"DJI_0001": SMALL})
+    marks, left_out = match_observations(found, np.zeros((2, 3)), 0.05, MarkablePhotos(PHOTOS), {"DJI_0001": SMALL})
     assert [mark.frames for mark in marks] == [("DJI_0001",)]
     # One entry per row, however many of them are of one photo.
     assert left_out == {
@@ -314,7 +317,7 @@ def test_rows_of_no_photo_are_told_and_left_out() -> None:
         "a/dji_0001.jpg, line 5": "an earlier row has the same point and photo",
     }
     with pytest.raises(EmptyResultError, match="E-CONTROL-10"):
-        match_observations(seen_by("IMG_1.JPG"), np.zeros((1, 3)), 0.05, PHOTOS, {"DJI_0001": SMALL})
+        match_observations(seen_by("IMG_1.JPG"), np.zeros((1, 3)), 0.05, MarkablePhotos(PHOTOS), {"DJI_0001": SMALL})
 
 
 @pytest.mark.parametrize(
@@ -328,11 +331,13 @@ def test_rows_of_no_photo_are_told_and_left_out() -> None:
 )
 def test_pixels_outside_the_photo_are_of_another(u: float, v: float, said: str) -> None:
     with pytest.raises(InputError, match="E-CONTROL-09") as told:
-        match_observations(seen_by("DJI_0001.JPG", u=u, v=v), np.zeros((1, 3)), 0.05, PHOTOS, {"DJI_0001": SMALL})
+        match_observations(
+            seen_by("DJI_0001.JPG", u=u, v=v), np.zeros((1, 3)), 0.05, MarkablePhotos(PHOTOS), {"DJI_0001": SMALL}
+        )
     assert said in told.value.found
     assert told.value.where == "gcp_list.txt:2"
     inside = seen_by("DJI_0001.JPG", u=799.5, v=-0.5)
-    assert match_observations(inside, np.zeros((1, 3)), 0.05, PHOTOS, {"DJI_0001": SMALL})[0]
+    assert match_observations(inside, np.zeros((1, 3)), 0.05, MarkablePhotos(PHOTOS), {"DJI_0001": SMALL})[0]
 
 
 # --- the factors ---

@@ -2,12 +2,15 @@
 
 The camera model has one constant turn for each photo. A camera that shakes during a slow readout needs more. The
 correction leaves the camera's travel in the pixels, and any turn that the samples miss; the adjustment models both.
+
+A run computes with the corrected pixels. Marks and masks are in the stored ones, which other programs show.
 """
 
 from __future__ import annotations
 
 import base64
-from dataclasses import dataclass
+import json
+from dataclasses import asdict, dataclass
 
 import cv2
 import numpy as np
@@ -19,7 +22,8 @@ from epitransfer.pipeline.inputs.readers.photos import dji_tags, makers
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import camera_from_tags
 from epitransfer.pipeline.inputs.readers.photos.photo_tags import find_xmp_packet, read_exif, read_xmp, xmp_number
 
-# The records of Camera:IMUAngularVelocity, which is in Base64.
+GYRO_TAG = "Camera:IMUAngularVelocity"
+# The records of that tag, which is in Base64.
 _SAMPLE = np.dtype([("time_us", "<u8"), ("rate_rad_s", "<f4", 3), ("flag", "<u4")])
 # EXIF and XMP lie within two segments of a JPEG.
 _HEAD_BYTES = 1 << 17
@@ -31,6 +35,8 @@ _END_SAMPLES = 10
 _GRID, _STEPS = (144, 108), 8
 # Largest relative difference of aspect ratios that resizing explains.
 _SAME_ASPECT = 0.02
+# Of stored seconds and radians. The last one is below a hundredth of a pixel.
+_DECIMALS = 6
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +47,36 @@ class GyroTrack:
     time_s: Floats  # (n,) after the exposure of the middle row
     turn_rad: Floats  # (n, 3) since that row, on the camera's axes
 
+    def to_json(self) -> str:
+        """For the column `frames.gyro_track`."""
+        samples = np.column_stack([self.time_s, self.turn_rad]).round(_DECIMALS)
+        return json.dumps({"camera": asdict(self.camera), "samples": samples.tolist()})
+
+    @classmethod
+    def from_json(cls, text: str) -> GyroTrack:
+        """Undoes `to_json`."""
+        stored = json.loads(text)
+        camera = {name: tuple(value) if isinstance(value, list) else value for name, value in stored["camera"].items()}
+        samples = np.array(stored["samples"])
+        return cls(Camera(**camera), samples[:, 0], samples[:, 1:])
+
+    def find_corrected(self, stored: Floats) -> Floats:
+        """Where the corrected photo has the pixels (..., 2) of the file."""
+        return self.camera.project(np.einsum("...ij,...j->...i", self._turn_rows(stored), self.camera.rays(stored)))
+
+    def find_stored(self, corrected: Floats) -> Floats:
+        """Where the file has the pixels (..., 2) of the corrected photo; NaN where the lens shows nothing."""
+        rays = self.camera.rays(corrected)
+        stored = corrected
+        for _ in range(_STEPS):
+            stored = self.camera.project(np.einsum("...ji,...j->...i", self._turn_rows(stored), rays))
+        return stored
+
+    def _turn_rows(self, stored: Floats) -> Floats:
+        """Rotations (..., 3, 3) from the camera of each pixel's row to that of the middle row."""
+        at_s = np.nan_to_num(self.camera.row_times(stored))
+        return rotation_from_vector(_interpolate(at_s, self.time_s, self.turn_rad))
+
 
 def read_gyro_track(data: bytes, width: int, height: int) -> GyroTrack | None:
     """The track in the tags of a JPEG; None without intact samples, or if the photo was turned or cropped."""
@@ -50,7 +86,7 @@ def read_gyro_track(data: bytes, width: int, height: int) -> GyroTrack | None:
     try:
         xmp = read_xmp(find_xmp_packet(head))
         exif = read_exif(head, maker_notes=False, packets=(xmp,))
-        samples = np.frombuffer(base64.b64decode(xmp.tags["Camera:IMUAngularVelocity"]), _SAMPLE)
+        samples = np.frombuffer(base64.b64decode(xmp.tags[GYRO_TAG]), _SAMPLE)
         camera = camera_from_tags(exif, xmp, width, height).camera
     except MemoryError:
         raise
@@ -83,18 +119,7 @@ def _integrate(camera: Camera, time_s: Floats, rate_rad_s: Floats) -> GyroTrack:
 
 
 def _interpolate(at_s: Floats, time_s: Floats, turn_rad: Floats) -> Floats:
-    return np.column_stack([np.interp(at_s, time_s, axis) for axis in turn_rad.T])
-
-
-def find_stored_pixels(track: GyroTrack, corrected: Floats) -> Floats:
-    """Where the file has the pixels (n, 2) of the corrected photo; NaN where the lens shows nothing."""
-    camera = track.camera
-    rays = camera.rays(corrected)
-    stored = corrected
-    for _ in range(_STEPS):
-        turn_rad = _interpolate(np.nan_to_num(camera.row_times(stored)), track.time_s, track.turn_rad)
-        stored = camera.project(np.einsum("nji,nj->ni", rotation_from_vector(turn_rad), rays))
-    return stored
+    return np.stack([np.interp(at_s, time_s, axis) for axis in turn_rad.T], axis=-1)
 
 
 def correct_rows(pixels: AnyArray, track: GyroTrack) -> AnyArray:
@@ -103,7 +128,7 @@ def correct_rows(pixels: AnyArray, track: GyroTrack) -> AnyArray:
     file_size = np.array([track.camera.width, track.camera.height])
     shares = np.stack(np.meshgrid(*((np.arange(count) + 0.5) / count for count in _GRID)), axis=-1)
     nodes = shares.reshape(-1, 2) * file_size - 0.5
-    shift_shares = np.nan_to_num((find_stored_pixels(track, nodes) - nodes) / file_size, nan=1.0)
+    shift_shares = np.nan_to_num((track.find_stored(nodes) - nodes) / file_size, nan=1.0)
     shifts_px = (shift_shares * (width, height)).reshape(shares.shape).astype(np.float32)
     columns = cv2.resize(shifts_px[..., 0], (width, height)) + np.arange(width, dtype=np.float32)
     rows = cv2.resize(shifts_px[..., 1], (width, height)) + np.arange(height, dtype=np.float32)[:, None]

@@ -187,7 +187,7 @@ def has_transparent_pixels(data: bytes) -> bool:
 def decode_bands(data: bytes) -> Bands:
     """Decodes all bands of an image in their stored type and order. A mask of transparency is no band."""
     if not _measuring_tiff_size(data):
-        values = np.atleast_3d(decode_stored_values(data, cv2.IMREAD_ANYDEPTH | cv2.IMREAD_ANYCOLOR))
+        values = np.atleast_3d(_decode_steadied(data, cv2.IMREAD_ANYDEPTH | cv2.IMREAD_ANYCOLOR))
         return Bands(values[..., ::-1], _RGB if values.shape[2] == 3 else ("",))
     bands, has_alpha = _decode_tiff(data)
     # Many programs call any fourth band alpha, also near infrared. A mask is mostly opaque.
@@ -238,7 +238,7 @@ def decode_image(data: bytes, *, colour: bool) -> Bytes:
     red, green and blue, one is shown in grey.
     """
     flags = cv2.IMREAD_ANYDEPTH | (cv2.IMREAD_COLOR if colour else cv2.IMREAD_GRAYSCALE)
-    pixels = _shown_bands(decode_bands(data)) if _measuring_tiff_size(data) else decode_stored_values(data, flags)
+    pixels = _shown_bands(decode_bands(data)) if _measuring_tiff_size(data) else _decode_steadied(data, flags)
     if pixels.dtype != np.uint8:
         if pixels.ndim == 3 and not colour:
             pixels = cv2.cvtColor(pixels.astype(np.float32), cv2.COLOR_BGR2GRAY)
@@ -296,7 +296,12 @@ def decode_stored_values(data: bytes, flags: int) -> AnyArray:
         values = cv2.imdecode(np.frombuffer(data, np.uint8), flags | cv2.IMREAD_IGNORE_ORIENTATION)
     if values is None or sorted(values.shape[:2]) != sorted(size):
         raise UnusablePhotoError(_UNDECODED)
-    track = read_gyro_track(data, *size)
+    return values
+
+
+def _decode_steadied(data: bytes, flags: int) -> AnyArray:
+    values = decode_stored_values(data, flags)
+    track = read_gyro_track(data, values.shape[1], values.shape[0])
     return correct_rows(values, track) if track else values
 
 

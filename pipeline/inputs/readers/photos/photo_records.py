@@ -27,7 +27,7 @@ from epitransfer.pipeline.inputs.readers.flight_log import UNIX_EPOCH
 from epitransfer.pipeline.inputs.readers.photos import dji_tags, makers
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration, camera_from_tags
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import UnusablePhotoError
-from epitransfer.pipeline.inputs.readers.photos.gyro_correction import read_gyro_track
+from epitransfer.pipeline.inputs.readers.photos.gyro_correction import GYRO_TAG, read_gyro_track
 from epitransfer.pipeline.inputs.readers.photos.image_decoding import (
     convert_image_errors,
     decode_image,
@@ -53,10 +53,7 @@ _SAME_FOCAL, _SAME_CENTRE_PX, _SAME_COEFFICIENT = 0.01, 0.5, 1e-4
 # Seconds since 1970 with decimals, or in ms, us or ns. Smaller numbers, before 2008, are running numbers.
 _UNIX_TIME = re.compile(r"(?<![0-9])(1[2-9][0-9]{8})(?:\.([0-9]{1,9})|((?:[0-9]{3}){1,3}))?(?![0-9])")
 _TRANSPARENT = "transparent pixels are used like others; to leave them out, put a copy beside it as NAME_mask.png"
-_STEADIED = (
-    "the rolling shutter is corrected by the gyroscope, which moves the pixels: mark control points with "
-    "`epitransfer marks`, and draw masks with a wide margin"
-)
+_UNSTEADIED = "the samples of its gyroscope cannot correct its rolling shutter: use the original file"
 UNIX_NAME = "file name (Unix time)"
 Found = TypeVar("Found")
 _Decoder = Callable[[str, bytes], object]
@@ -109,6 +106,7 @@ class PhotoRecord:
     is_copy: bool = False  # Whether another photo is the same exposure; `image_problem` names it
     sortie: int | None = None  # Its number, once the sorties are known
     body: int = 0  # The same for all sorties of one camera body
+    gyro_track: str | None = None  # A `GyroTrack` as JSON, if the decoded pixels are corrected by it
 
     @property
     def trust(self) -> dji_tags.PositionTrust:
@@ -189,11 +187,13 @@ def _read_bytes(
         notes = [_TRANSPARENT] if has_transparent_pixels(data) else []
     except UnusablePhotoError as error:
         return PhotoRecord(location, name, digest, image_problem=str(error))
-    if read_gyro_track(data, width, height):
-        notes.append(_STEADIED)
     exif, xmp = collect_tags(data, packet, notes, location)
     orientation = _remaining_orientation(data, exif)
     base = PhotoRecord(location, name, digest, width, height, exif.make, exif.model, orientation=orientation)
+    if track := read_gyro_track(data, width, height):
+        base = replace(base, gyro_track=track.to_json())
+    elif makers.find_sensor(exif, width, height).gyro and image_format(data) == "JPEG" and GYRO_TAG in xmp.tags:
+        notes.append(_UNSTEADIED)
     return _interpret_tags(base, exif, xmp, calibration, notes)
 
 

@@ -3,18 +3,29 @@
 import base64
 import struct
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import cv2
 import numpy as np
+import pyarrow as pa
 import pytest
 from PIL import Image
 
+from epitransfer.pipeline.core.flight import ImageFile
+from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.workers.work import Work
+from epitransfer.pipeline.inputs.control_points import MarkablePhotos, match_observations
+from epitransfer.pipeline.inputs.images.fixed_pattern import hidden_pixels
+from epitransfer.pipeline.inputs.images.masks import MaskedPhoto, add_masks
+from epitransfer.pipeline.inputs.readers.files import find_masks
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import camera_from_tags
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import read_velocity
 from epitransfer.pipeline.inputs.readers.photos.image_decoding import decode_image, decode_reduced
 from epitransfer.pipeline.inputs.readers.photos.photo_records import read_photo
 from epitransfer.pipeline.inputs.readers.photos.photo_tags import Exif, Xmp
+from epitransfer.pipeline.inputs.readers.text.control_points import parse_control_points
+from epitransfer.pipeline.products.marking.ground_views import PosedPhoto
 from tests.support.files.photo_files import exif_block, vendor_packet
 
 WIDTH, HEIGHT, FOCAL_PX, READOUT_S = 640, 480, 500.0, 0.168
@@ -70,7 +81,53 @@ def test_the_gyroscope_steadies_each_row_at_any_scale(tmp_path: Path) -> None:
     assert measure_worst_dot_px(np.asarray(Image.open(tmp_path / "a.jpg"))) > 15.0
     assert measure_worst_dot_px(decode_image(data, colour=False)) < 0.3
     assert measure_worst_dot_px(decode_reduced(data, 320)[..., 0]) < 0.7
-    assert any("gyroscope" in note for note in read_photo(str(tmp_path / "a.jpg")).notes)
+
+
+def find_stored_dots(path: Path) -> np.ndarray:
+    """As a person marks them in another program, in the order of DOTS."""
+    found = cv2.connectedComponentsWithStats((np.asarray(Image.open(path)) > 60).astype(np.uint8))[3][1:]
+    return found[np.linalg.norm(found[:, None] - DOTS, axis=2).argmin(axis=0)]
+
+
+def test_marks_are_in_the_stored_pixels(tmp_path: Path) -> None:
+    path = tmp_path / "a.jpg"
+    write_shaken_dots(path, encode_samples())
+    record = read_photo(str(path))
+    camera, marks = record.camera.camera, find_stored_dots(path)
+    rows = [f"{k} 0 0 {u} {v} a.jpg p{k}" for k, (u, v) in enumerate(marks)]
+    listed = parse_control_points("\n".join(["EPSG:32633", *rows]).encode(), "gcp_list.txt")
+    photos = MarkablePhotos.of(pa.table({"frame_id": ["a"], "image": ["a.jpg"], "gyro_track": [record.gyro_track]}))
+    points, _ = match_observations(listed, np.zeros((len(DOTS), 3)), 0.05, photos, {"a": camera})
+    np.testing.assert_allclose([point.pixels[0] for point in points], DOTS, atol=0.3)
+
+    pose = CameraPose(np.eye(3), np.zeros(3))
+    photo = PosedPhoto("a", ImageFile(str(path), record.sha256), camera, pose, photos.find_track("a"))
+    places_m = np.column_stack([DOTS - np.array([319.5, 239.5]), [FOCAL_PX] * len(DOTS)])
+    np.testing.assert_allclose(photo.project(places_m), marks, atol=0.3)
+    np.testing.assert_allclose(FOCAL_PX * photo.rays(marks), places_m, atol=0.3)
+    np.testing.assert_array_equal(photo.read_colour()[..., 0], Image.open(path))
+
+
+def test_a_mask_follows_the_rows_and_the_margin_is_hidden(tmp_path: Path) -> None:
+    path, mask = tmp_path / "a.jpg", tmp_path / "a_mask.png"
+    write_shaken_dots(path, encode_samples())
+    Image.fromarray(np.asarray(Image.open(path)) < 20).save(mask)
+    record = read_photo(str(path))
+    image = ImageFile(str(path), record.sha256)
+    photos = {"a": MaskedPhoto(image, (WIDTH, HEIGHT), gyro_track=record.gyro_track)}
+
+    def find_hidden() -> np.ndarray:
+        masks = find_masks([str(path)], None)
+        patterns, _ = add_masks(Work(), {"a": "a.jpg"}, photos, masks, str(tmp_path), tmp_path)
+        return hidden_pixels(replace(image, pattern=str(tmp_path / Path(patterns["a"]).name)), (WIDTH, HEIGHT))
+
+    columns, rows = np.array(DOTS, int).T
+    assert find_hidden()[rows, columns].all()
+    mask.unlink()
+    margin = find_hidden()
+    assert not margin[rows, columns].any()
+    # The camera has turned up at its last row, so that it never saw the foot of the steady picture.
+    assert margin[-10:, WIDTH // 2].all()
 
 
 @pytest.mark.parametrize(
@@ -88,6 +145,9 @@ def test_the_gyroscope_steadies_each_row_at_any_scale(tmp_path: Path) -> None:
 def test_unusable_samples_leave_the_pixels(tmp_path: Path, samples: str, model: str) -> None:
     data = write_shaken_dots(tmp_path / "a.jpg", samples, model)
     np.testing.assert_array_equal(decode_image(data, colour=False), cv2.imread(str(tmp_path / "a.jpg"), 0))
+    record = read_photo(str(tmp_path / "a.jpg"))
+    assert record.gyro_track is None
+    assert any("gyroscope" in note for note in record.notes) == (model == "Sequoia" and samples != "")
 
 
 @pytest.mark.parametrize(

@@ -98,7 +98,10 @@ class AxialStretch:
         return float(np.linalg.norm(tilts[is_logged].T @ path) / np.sum(path**2))
 
     def weigh_pitch(self) -> Floats:
-        """(g,) likelihood of the stated angles between the optical axis and the vertical."""
+        """(g,) likelihood of the model's angles between the optical axis and the vertical, by the stated ones.
+
+        No stretch changes the angle of a camera that looks straight down, or along the horizon.
+        """
         errors_rad = []
         is_typed = False
         for name, up, _, stretch in self._views:
@@ -107,8 +110,8 @@ class AxialStretch:
             stated_up = logged_up if np.isfinite(logged_up[0]) else find_mounted_up(tags)
             if np.isfinite(stated_up[0]):
                 is_typed |= tags.mount_rad is not None
-                found_rad = np.arctan2(stretch * np.hypot(up[0], up[1]), -up[2])
-                errors_rad.append(found_rad - np.arccos(np.clip(-stated_up[2], -1.0, 1.0)))
+                expected_rad = np.arctan2(np.hypot(*stated_up[:2]) / stretch, -stated_up[2])
+                errors_rad.append(np.arctan2(np.hypot(*up[:2]), -up[2]) - expected_rad)
         if not errors_rad:
             return np.ones(len(self.focals_px))
         sigma_rad, blunder_share = _MOUNT if is_typed else _GIMBAL

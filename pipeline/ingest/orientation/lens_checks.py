@@ -188,10 +188,13 @@ def _check_focal_length(lens: _OrientedLens, scale: KnownScale) -> LensChange | 
     # From above, a guess scales the depths, and hardly changes the plan.
     if stated.is_guess and not (lens.looks_down and all(frame.has_position for frame in lens.frames)):
         return None if lens.given.overruled else LensChange(LensFinding.OPEN_FOCAL, lens.camera_id)
-    sigma = belief.measure_sigma(stated.camera.fx) if belief.has_rival else 0.0
+    if belief.has_rival:
+        # The model keeps whichever of the two values it has.
+        sigma = belief.measure_sigma(lens.given.camera.fx)
+        return LensChange(LensFinding.FOCAL_SIGMA, lens.camera_id, final_sigma=sigma)
     if lens.given.overruled:
-        return LensChange(LensFinding.STATED_FOCAL, lens.camera_id, {lens.camera_id: stated}, final_sigma=sigma)
-    return LensChange(LensFinding.FOCAL_SIGMA, lens.camera_id, final_sigma=sigma) if sigma else None
+        return LensChange(LensFinding.STATED_FOCAL, lens.camera_id, {lens.camera_id: stated})
+    return None
 
 
 def _name_evidence(lens: _OrientedLens, scale: KnownScale) -> tuple[str, float]:

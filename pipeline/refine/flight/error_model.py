@@ -90,12 +90,13 @@ def estimate_focals(
     for k, camera in enumerate(lenses.cameras):
         place = len(LENS_PARAMETERS) * k
         factor = 1.0 + state.lens[place]
-        focal_px = camera.fx * factor * np.exp(np.clip(changes[place] / factor, -1.0, 1.0))
+        last_step = float(np.clip(changes[place] / factor, -1.0, 1.0))
+        focal_px = camera.fx * factor * np.exp(last_step)
         sigma = float(np.sqrt(variances[place]) / factor) if is_possible(replace(camera, fx=focal_px)) else np.inf
         own = lenses.of_frame == k
         both = (CameraPose(rotations[own], state.placed.centre[own]) for rotations in (state.placed.rotation, logged))
         bias = np.nanmax([measure_bias(poses) for poses in both])
-        focals.append(FreeFocal(float(focal_px), sigma, float(bias)))
+        focals.append(FreeFocal(float(focal_px), sigma, float(bias), last_step))
     return focals
 
 

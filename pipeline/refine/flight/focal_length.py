@@ -86,6 +86,7 @@ class FreeFocal:
     focal_px: float
     sigma: float  # As a share; infinite if no lens has that value
     bias: float = 0.0  # Sigma of an error that does not show in `sigma`, and that more photos do not lessen
+    last_step: float = 0.0  # The linear step that led to it, as a logarithm
 
     @property
     def is_determined(self) -> bool:
@@ -137,12 +138,17 @@ class FocalBelief:
         return replace(self, probabilities=density / density.sum())
 
     def observe_photos(self, free: FreeFocal | None) -> FocalBelief:
-        """The belief after an adjustment, if there was one."""
+        """The belief after an adjustment, if there was one.
+
+        Spurious information shortens a linear step, so that it would confirm whichever value it started from.
+        """
         if not (free and free.sigma < _SPURIOUS_SIGMA):
             return self
-        information = free.sigma**-2.0 - _SPURIOUS_SIGMA**-2.0
-        scale = max(float(np.hypot(information**-0.5, free.bias)), _LEAST_SIGMA)
-        return self.observe(student_density(np.log(self.focals_px / free.focal_px), scale, degrees=12.0))
+        real_share = 1.0 - (free.sigma / _SPURIOUS_SIGMA) ** 2
+        missing_step = free.last_step * (1.0 / real_share - 1.0)
+        errors = np.log(self.focals_px / free.focal_px) - missing_step
+        scale = max(float(np.hypot(free.sigma / real_share, free.bias)), _LEAST_SIGMA)
+        return self.observe(student_density(errors, scale, degrees=12.0))
 
     def observe_distortion(self, adjusted: Camera) -> FocalBelief:
         """The belief after an adjustment has found this distortion. Only wide lenses have a strong one."""

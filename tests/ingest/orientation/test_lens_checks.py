@@ -19,6 +19,7 @@ from epitransfer.pipeline.ingest.orientation.lens_checks import (
 )
 from epitransfer.pipeline.ingest.orientation.log_checks import judge_log
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration
+from epitransfer.pipeline.refine.flight.focal_length import FocalBelief, FreeFocal
 from tests.support.scenes.survey_orientation import (
     HEIGHT_M,
     LENS,
@@ -68,6 +69,29 @@ def test_a_replaced_focal_length_returns_if_the_next_model_does_not_confirm_the_
     second = check_lenses(revised, orientation_of(OBLIQUE, lens=with_focal(1010.0)), KnownScale())
     assert apply_lens_changes(revised, second).lenses == log.lenses
     assert describe_lens_changes([*first, *second]) == []
+
+
+def test_a_replaced_focal_length_stays_while_it_remains_a_rival():
+    log = tagged(with_focal(1000.0))
+    revised = apply_lens_changes(log, check_lenses(log, orientation_of(OBLIQUE), KnownScale()))
+    (change,) = check_lenses(revised, orientation_of(OBLIQUE, NO_ATTITUDES, focal_sigma=0.068), KnownScale())
+    assert apply_lens_changes(revised, [change]).lenses == revised.lenses
+    assert 3.0 * change.final_sigma > np.log(1400.0 / 1000.0)
+
+
+def test_a_step_that_spurious_information_shortens_does_not_confirm_its_start():
+    """Nine tenths of this sigma's information are the noise of the poses, so the whole step is ten times as long."""
+    prior = FocalBelief.of(with_focal(4200.0), 0.04)
+    step = -0.11
+    belief = prior.observe_photos(FreeFocal(4200.0 * np.exp(step), 0.095, last_step=step))
+    assert belief.doubt > prior.doubt
+
+
+def test_the_stated_pitch_of_a_nadir_camera_says_nothing_about_its_focal_length():
+    logged = {name: replace(pose, rotation=np.diag([1.0, -1.0, -1.0])) for name, pose in NADIR.items()}
+    tilted = orientation_of(true_poses(-87.0), logged)
+    likelihood = AxialStretch(tilted.flight, list(NADIR), np.array([700.0, 1400.0, 2800.0])).weigh_pitch()
+    assert likelihood == pytest.approx(likelihood[0], rel=1e-3)
 
 
 @pytest.mark.parametrize(

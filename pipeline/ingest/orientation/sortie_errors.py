@@ -6,7 +6,7 @@ The placement allows for both. Here they become corrections of the frames; the t
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -99,12 +99,22 @@ def find_boresights(model: Flight, *, is_log_kept: bool = False) -> dict[int, Bo
             stated = np.array([_turn_like(model.first_poses[name], enu_from_cam(*stated_rad)) for name in names])
         if (stated_from_found := fit_boresight(stated, found, WRONG_RAD)) is None:
             continue
-        if np.linalg.norm(vector_from_rotation(stated_from_found)) > WRONG_RAD:
+        if np.linalg.norm(vector_from_rotation(stated_from_found)) > WRONG_RAD + _measure_lens_pitch(model, names):
             found_rad = _change_fewest(stated_rad, enu_from_cam(*stated_rad) @ stated_from_found)
             boresights[sortie] = Boresight(stated_rad, found_rad)
         elif is_logged and (is_log_kept or np.nanmedian(tilt_errors(found, stated)) > _TILTED_RAD):
             boresights[sortie] = Boresight(stated_rad, stated_rad)
     return boresights
+
+
+def _measure_lens_pitch(model: Flight, names: Sequence[str]) -> float:
+    """By how much the pitch of some frames depends on whether their focal length is the given or the adjusted one, rad.
+
+    The given one has not been refuted, so both are open.
+    """
+    stretch = np.median([np.log(model.first_poses[name].camera.fx / model.cameras[name].fx) for name in names])
+    pitch_rad = np.median([np.arcsin(model.first_poses[name].rotation[2, 2].clip(-1.0, 1.0)) for name in names])
+    return float(abs(np.arctan(np.exp(stretch) * np.tan(pitch_rad)) - pitch_rad))
 
 
 def _turn_like(pose: CameraPose, rotation: Floats) -> Floats:

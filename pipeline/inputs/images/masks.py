@@ -191,7 +191,7 @@ def _store(folder: Path, job: tuple[str, _Size, Sequence[_Mask], str | None]) ->
         uses.append(_Use(mask.file, not image.hidden.any(), is_turn_assumed, image.doubt))
     if gyro_track:
         # The masks move with the rows, and the margin that no row saw is hidden too.
-        stored = add_obstacles("", [np.zeros((1, 1), np.bool_), *hidden], size).obstacles
+        stored = np.asarray(add_obstacles("", [np.zeros((1, 1), np.bool_), *hidden], size).obstacles)
         hidden = [correct_rows(np.where(stored, 0.0, 1.0), GyroTrack.from_json(gyro_track)) < _SHOWN_SHARE]
     joined = add_obstacles(pattern, hidden, size)
     return _MaskedPattern(joined.save(folder), bool(np.all(joined.obstacles)), tuple(uses))

@@ -23,7 +23,14 @@ from epitransfer.pipeline.ingest.orientation.log_checks import (
 )
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES
 from epitransfer.pipeline.ingest.orientation.sortie_errors import find_boresights
-from tests.support.scenes.survey_orientation import COMMON, attitude, orientation_of, true_poses, with_turned_pixels
+from tests.support.scenes.survey_orientation import (
+    COMMON,
+    LENS,
+    attitude,
+    orientation_of,
+    true_poses,
+    with_turned_pixels,
+)
 
 NAME = "f07"
 TRUTH = true_poses() | {NAME: CameraPose(attitude(120.0, -60.0), np.array([15.0, 40.0, 50.0]))}
@@ -144,6 +151,15 @@ def suggestion(truth, logged, mount):
 
 STATED_DEG = (0.0, -45.0, 0.0)
 STATED = Mount(tuple(np.radians(STATED_DEG)), (0.1, 0.0, 0.25))
+
+
+@pytest.mark.parametrize(("factor", "is_blamed"), [(1.0, True), (1.73, False)])
+def test_a_mount_is_not_blamed_for_the_pitch_of_a_rival_lens(factor, is_blamed):
+    """A lens that is longer by the root of 3 turns a pitch of -45 deg into one of -30 deg."""
+    lens = replace(LENS, fx=factor * LENS.fx, fy=factor * LENS.fy)
+    unlogged = {name: replace(pose, rotation=np.nan * pose.rotation) for name, pose in TRUTH.items()}
+    found = orientation_of(true_poses(-30.0), unlogged, lens, tags=PhotoTags(mount_rad=STATED.angles_rad))
+    assert bool(find_boresights(found.flight)) == is_blamed
 
 
 @pytest.mark.parametrize(("yaw", "pitch", "roll"), [(90, -45, 0), (0, -70, 0), (-30, -20, 15)])

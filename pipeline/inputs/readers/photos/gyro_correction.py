@@ -56,9 +56,9 @@ class GyroTrack:
     def from_json(cls, text: str) -> GyroTrack:
         """Undoes `to_json`."""
         stored = json.loads(text)
-        camera = {name: tuple(value) if isinstance(value, list) else value for name, value in stored["camera"].items()}
+        lists = {name: tuple(value) for name, value in stored["camera"].items() if isinstance(value, list)}
         samples = np.array(stored["samples"])
-        return cls(Camera(**camera), samples[:, 0], samples[:, 1:])
+        return cls(Camera(**stored["camera"] | lists), samples[:, 0], samples[:, 1:])
 
     def find_corrected(self, stored: Floats) -> Floats:
         """Where the corrected photo has the pixels (..., 2) of the file."""

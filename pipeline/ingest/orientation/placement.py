@@ -353,7 +353,9 @@ class _PlacementProblem:
         shared = fit(is_stepped, sigma_m)
         values, left_m = shared.explain(errors_m)
         noise_m, _ = self._measure_noise(left_m[usual])
-        cost = _INDEPENDENT * np.sum(np.log(noise_m**2 + self.least_m**2))
+        # The placement takes up two errors on each axis. What is left of few positions may be small by chance.
+        n_independent = np.clip(np.count_nonzero(usual) - 2.0, 0.0, _INDEPENDENT)
+        cost = n_independent * np.sum(np.log(noise_m**2 + self.least_m**2))
         cost += np.sum((values / shared.prior_sigmas)[3:] ** 2) + _STEP_COST * np.count_nonzero(is_stepped)
         return _Noise(shared, noise_m, steps_m, is_stepped, float(cost + np.sum(self._clue_residuals(rotation) ** 2)))
 

@@ -92,6 +92,15 @@ def test_the_sigmas_follow_the_noise_that_the_positions_show(noise_m):
     assert 0.6 < np.sqrt(np.mean(np.square(in_sigmas))) < 1.4
 
 
+def test_four_positions_that_fit_a_rolled_strip_by_chance_do_not_roll_it():
+    """The positions zigzag in height where the aircraft has swerved to the side, so a roll of 45 deg fits them."""
+    swerves = np.array([1.0, -1.0, -1.0, 1.0])
+    truth = poses_at([(0.0, -90.0)] * 4, np.column_stack([4.0 * swerves, 50.0 * np.arange(4), np.full(4, 80.0)]))
+    positions = truth.centre + np.outer(swerves, (-1.2, 0.0, 2.8))
+    fit, error = place(truth, positions, spread=0.6)
+    assert tilt_deg(error) < 3.0 * np.degrees(fit.tilt_sigma_rad)
+
+
 def test_heights_that_climb_with_time_do_not_tilt_a_level_flight():
     truth = block()
     positions = np.random.default_rng(1).normal(truth.centre, 5.0) + np.outer(np.arange(18) ** 2 / 5.0, UP)

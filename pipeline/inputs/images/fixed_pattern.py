@@ -65,10 +65,18 @@ def _load(file: str) -> FixedPattern:
 
 def add_obstacles(file: str, masks: Sequence[Bools], size: tuple[int, int]) -> FixedPattern:
     """The pattern of a file, if any, with more obstacles. The photo has this width and height, and they any size."""
-    pattern, scale = _load(file), min(_MASK_PX / max(size), 1.0)
+    pattern = _load(file)
+    return replace(pattern, obstacles=join_masks([one for one in (*masks, pattern.obstacles) if one is not None], size))
+
+
+def join_masks(masks: Sequence[Bools], size: tuple[int, int]) -> Bools:
+    """What any of them hides, at the size that is stored for a photo of this width and height."""
+    scale = min(_MASK_PX / max(size), 1.0)
     small = max(round(scale * size[0]), 1), max(round(scale * size[1]), 1)
-    parts = [_resize_mask(one, small) for one in (*masks, pattern.obstacles) if one is not None]
-    return replace(pattern, obstacles=np.any(parts, axis=0))
+    joined = np.zeros(small[::-1], np.bool_)
+    for mask in masks:
+        joined |= _resize_mask(mask, small)
+    return joined
 
 
 def remove_pattern(image: ImageFile, pixels: Bytes) -> Bytes:

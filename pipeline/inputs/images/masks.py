@@ -15,7 +15,7 @@ from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.core.flight import ImageFile
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.core.workers.work import Work
-from epitransfer.pipeline.inputs.images.fixed_pattern import add_obstacles
+from epitransfer.pipeline.inputs.images.fixed_pattern import add_obstacles, join_masks
 from epitransfer.pipeline.inputs.images.image_files import RUN_IMAGES
 from epitransfer.pipeline.inputs.readers.files import (
     ImageNames,
@@ -191,8 +191,8 @@ def _store(folder: Path, job: tuple[str, _Size, Sequence[_Mask], str | None]) ->
         uses.append(_Use(mask.file, not image.hidden.any(), is_turn_assumed, image.doubt))
     if gyro_track:
         # The masks move with the rows, and the margin that no row saw is hidden too.
-        stored = np.asarray(add_obstacles("", [np.zeros((1, 1), np.bool_), *hidden], size).obstacles)
-        hidden = [correct_rows(np.where(stored, 0.0, 1.0), GyroTrack.from_json(gyro_track)) < _SHOWN_SHARE]
+        shown = np.where(join_masks(hidden, size), 0.0, 1.0)
+        hidden = [correct_rows(shown, GyroTrack.from_json(gyro_track)) < _SHOWN_SHARE]
     joined = add_obstacles(pattern, hidden, size)
     return _MaskedPattern(joined.save(folder), bool(np.all(joined.obstacles)), tuple(uses))
 

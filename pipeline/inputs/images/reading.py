@@ -22,6 +22,7 @@ from epitransfer.pipeline.inputs.readers.photos.image_decoding import (
     decode_bands,
     decode_image,
     decode_reduced,
+    decode_stored_values,
     halve_to,
 )
 from epitransfer.pipeline.inputs.readers.photos.radiometry import Radiometry, read_radiometry
@@ -55,6 +56,11 @@ def stretch_contrast(grey: Bytes) -> Bytes:
 def read_colour(image: ImageFile | Path | str) -> Bytes:
     """Red, green and blue (height, width, 3) of a photo; see `read_grey`."""
     return _decode(image, partial(decode_image, colour=True))
+
+
+def read_stored_colour(image: ImageFile) -> Bytes:
+    """As `read_colour` for a JPEG, but without the correction by its gyroscope."""
+    return _decode(image, partial(decode_stored_values, flags=cv2.IMREAD_COLOR_RGB))
 
 
 def read_reduced(image: ImageFile | Path | str, least_px: int) -> Bytes:

@@ -15,9 +15,8 @@ from epitransfer.pipeline.core.geometry.arrays import Bools, Bytes, Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.inputs.control_points import GroundControlPoint
-from epitransfer.pipeline.inputs.images.reading import read_colour, read_file
+from epitransfer.pipeline.inputs.images.reading import read_colour, read_stored_colour
 from epitransfer.pipeline.inputs.readers.photos.gyro_correction import GyroTrack
-from epitransfer.pipeline.inputs.readers.photos.image_decoding import decode_stored_values
 from epitransfer.pipeline.refine.control.gcp_solver import PixelRays, triangulate
 
 _NEIGHBOURS = 9  # Points that give the height of a place
@@ -40,9 +39,7 @@ class PosedPhoto:
 
     def read_colour(self) -> Bytes:
         """Red, green and blue (height, width, 3)."""
-        if self.gyro_track:
-            return decode_stored_values(read_file(self.image), cv2.IMREAD_COLOR_RGB)
-        return read_colour(self.image)
+        return read_stored_colour(self.image) if self.gyro_track else read_colour(self.image)
 
     def rays(self, pixels: Floats) -> Floats:
         """Rays (..., 3) of pixels (..., 2), on the axes of the camera."""

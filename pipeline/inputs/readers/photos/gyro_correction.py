@@ -20,7 +20,12 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.rotations import rotation_from_vector
 from epitransfer.pipeline.inputs.readers.photos import dji_tags, makers
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import camera_from_tags
-from epitransfer.pipeline.inputs.readers.photos.photo_tags import find_xmp_packet, read_exif, read_xmp, xmp_number
+from epitransfer.pipeline.inputs.readers.photos.photo_tags import (
+    find_xmp_packet,
+    read_intact_exif,
+    read_xmp,
+    xmp_number,
+)
 
 GYRO_TAG = "Camera:IMUAngularVelocity"
 # The records of that tag, which is in Base64.
@@ -85,12 +90,11 @@ def read_gyro_track(data: bytes, width: int, height: int) -> GyroTrack | None:
         return None
     try:
         xmp = read_xmp(find_xmp_packet(head))
-        exif = read_exif(head, maker_notes=False, packets=(xmp,))
+        exif = read_intact_exif(head, maker_notes=False, packets=(xmp,))
         samples = np.frombuffer(base64.b64decode(xmp.tags[GYRO_TAG]), _SAMPLE)
         camera = camera_from_tags(exif, xmp, width, height).camera
-    except MemoryError:
-        raise
-    except Exception:  # noqa: BLE001 - exifread raises many types of exceptions, and ingest reports damaged tags
+    except (KeyError, ValueError):
+        # Ingest reports damaged tags.
         return None
     sensor = makers.find_sensor(exif, width, height)
     offset_ns = xmp_number(xmp, "Camera:IMUTimeOffset")

@@ -63,6 +63,16 @@ class Exif:
     is_zoom_measured: bool = False  # Whether only the pixels show `digital_zoom`, so that no other tag includes it
 
 
+def read_intact_exif(data: bytes, *, maker_notes: bool, packets: Sequence[Xmp]) -> Exif:
+    """As `read_exif`, but damaged tags always raise ValueError."""
+    try:
+        return read_exif(data, maker_notes=maker_notes, packets=packets)
+    except MemoryError:
+        raise
+    except Exception as error:
+        raise ValueError(f"{type(error).__name__}: {error}") from error
+
+
 def read_exif(data: bytes, *, maker_notes: bool = True, packets: Sequence[Xmp] = ()) -> Exif:
     """Reads the EXIF tags of an image file. exifread raises many types of exceptions for damaged tags.
 

@@ -17,6 +17,7 @@ from epitransfer.pipeline.inputs.readers.photos.photo_tags import (
     Xmp,
     find_xmp_packet,
     read_exif,
+    read_intact_exif,
     read_xmp,
     xmp_number,
 )
@@ -43,11 +44,9 @@ def collect_tags(data: bytes, packet: bytes, notes: list[str], location: str = "
     # MakerNotes are slow to read, and only stand in for these angles.
     has_angles = all(xmp_number(xmp, name) is not None for name in (*makers.GIMBAL_TAGS[0], makers.HEADING_TAGS[0]))
     try:
-        exif = read_exif(_read_raw_profile(data, "exif") or data, maker_notes=not has_angles, packets=packets)
-    except MemoryError:
-        raise
-    except Exception as error:  # noqa: BLE001 - exifread raises many types of exceptions for damaged tags
-        notes.append(f"EXIF cannot be read ({type(error).__name__}: {error})")
+        exif = read_intact_exif(_read_raw_profile(data, "exif") or data, maker_notes=not has_angles, packets=packets)
+    except ValueError as error:
+        notes.append(f"EXIF cannot be read ({error})")
         exif = read_exif(b"", packets=packets)
     for name, outer in sidecars.items():
         if what := _name_difference(read_exif(b"", packets=(outer,)), exif):

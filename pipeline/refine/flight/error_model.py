@@ -115,7 +115,7 @@ def doubt_focal_lengths(problem: BundleProblem, state: AdjustmentState, of_match
     for place in places:
         k = place // len(LENS_PARAMETERS)
         belief = FocalBelief.of(lenses.cameras[k], max(sigma[place], TAG_SIGMA)).observe_photos(focals[k])
-        if focals[k].is_determined and belief.has_rival:
+        if belief.is_refuted or (focals[k].is_determined and belief.has_rival):
             sigma[place] = max(sigma[place], GUESSED_FOCAL_SIGMA, belief.measure_sigma(belief.stated_px))
     return replace(problem, lenses=replace(lenses, sigma=sigma))
 

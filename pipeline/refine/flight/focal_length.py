@@ -52,6 +52,8 @@ _WITHIN_ONE_SIGMA = 0.683
 _LEAST_SIGMA = 0.01
 # The noise of the poses passes for turns. So even photos that do not show a focal length claim this sigma for it.
 _SPURIOUS_SIGMA = DETERMINED_SHARE * GUESSED_FOCAL_SIGMA
+# The degrees of freedom of its error. Along a straight way, real ones are at times off by five of their sigmas.
+_FREE_DEGREES = 4.0
 # Wind, heat and a rolling shutter move the free focal length of a steady camera that looks down by this sigma.
 _NADIR_BIAS = 0.4
 # A camera is steady if its axis tilts by less than the first angle, and moves across it within the second.
@@ -148,7 +150,7 @@ class FocalBelief:
         missing_step = free.last_step * (1.0 / real_share - 1.0)
         errors = np.log(self.focals_px / free.focal_px) - missing_step
         scale = max(float(np.hypot(free.sigma / real_share, free.bias)), _LEAST_SIGMA)
-        return self.observe(student_density(errors, scale, degrees=12.0))
+        return self.observe(student_density(errors, scale, _FREE_DEGREES))
 
     def observe_distortion(self, adjusted: Camera) -> FocalBelief:
         """The belief after an adjustment has found this distortion. Only wide lenses have a strong one."""

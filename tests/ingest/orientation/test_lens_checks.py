@@ -87,6 +87,13 @@ def test_a_step_that_spurious_information_shortens_does_not_confirm_its_start():
     assert belief.doubt > prior.doubt
 
 
+def test_a_vague_free_focal_length_is_a_rival_of_a_tag_but_does_not_refute_it():
+    """As on a walk along a street, whose free focal length is a quarter too short."""
+    belief = FocalBelief.of(LENS, 0.04).observe_photos(FreeFocal(0.75 * LENS.fx, 0.054))
+    assert belief.has_rival
+    assert not belief.is_refuted
+
+
 def test_the_stated_pitch_of_a_nadir_camera_says_nothing_about_its_focal_length():
     logged = {name: replace(pose, rotation=np.diag([1.0, -1.0, -1.0])) for name, pose in NADIR.items()}
     tilted = orientation_of(true_poses(-87.0), logged)

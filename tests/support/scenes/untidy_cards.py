@@ -245,7 +245,7 @@ class Card:
         poses = np.vstack([one.sway(one.exposure_s) for one in flights])
         shown = self._set_clock(rng, times_s, flight_of, zone_s)
         first = (
-            9999 - rng.integers(3, len(times_s) - 3)
+            9999 - rng.integers(3, max(len(times_s) - 3, 4))
             if "counter wraps" in self.events
             else rng.choice((1, rng.integers(9000)))
         )

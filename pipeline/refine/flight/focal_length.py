@@ -52,7 +52,7 @@ _WITHIN_ONE_SIGMA = 0.683
 _LEAST_SIGMA = 0.01
 # The noise of the poses passes for turns. So even photos that do not show a focal length claim this sigma for it.
 _SPURIOUS_SIGMA = DETERMINED_SHARE * GUESSED_FOCAL_SIGMA
-# The degrees of freedom of its error. Along a straight way, real ones are at times off by five of their sigmas.
+# Degrees of freedom of the error of a free focal length. Along a straight way, it may be off by five sigmas.
 _FREE_DEGREES = 4.0
 # Wind, heat and a rolling shutter move the free focal length of a steady camera that looks down by this sigma.
 _NADIR_BIAS = 0.4

@@ -18,7 +18,7 @@ from tests.support.truth.card_outcomes import Outcome, judge_card  # noqa: E402
 
 
 def _judge(seed: int) -> tuple[str, bool, Outcome]:
-    card = Card.draw(seed)
+    card = Card.draw(seed).add_mishap(seed)
     return f"{seed} {card.kind} {card.shape}: {', '.join(card.events)}", card.is_ambiguous, judge_card(card)
 
 

@@ -35,6 +35,7 @@ EVENTS = (
 )  # fmt: skip
 RARE_EVENTS = ("triggers by timer", "log of an earlier flight", "a week later", "late tags", "other zero", "no fix")
 SETTINGS = ("rough mount", "no mount", "rough offset", "wrong zone")
+MISHAPS = ("part of a flight", "foreign log", "wrong tags")
 KINDS = ("bare", "bare", "tagged", "dji")
 """A camera on an autopilot, without or with a receiver of its own; and a drone that tags its photos, without a log.
 
@@ -153,6 +154,7 @@ class Card:
     logs: list = field(default_factory=list)
     right_logs: list = field(default_factory=list)  # those of its flights
     truth: dict = field(default_factory=dict)
+    flights: list = field(default_factory=list)
 
     @classmethod
     def draw(cls, seed, kind=None, events=None, shape=None):
@@ -169,6 +171,7 @@ class Card:
         zone_s = 3600.0 * rng.integers(-8, 10)
         for drone in range(1 + ("second drone" in events)):
             flights = card._fly(rng, drone)
+            card.flights += flights
             for camera in range(1 + ("second camera" in events and card.has_logs and not drone)):
                 card._photograph(rng, flights, f"{'ab'[drone]}{camera}", zone_s, has_serial=has_serials)
         if card.has_logs:
@@ -178,6 +181,41 @@ class Card:
             card._add_copies(rng)
         card.photos.sort(key=lambda photo: photo.location)
         return card
+
+    def add_mishap(self, seed, mishap=None):
+        """Two of three cards with logs get one, unless it is given."""
+        rng = np.random.default_rng([seed, 169])
+        if mishap is None and self.has_logs and rng.random() < 2 / 3:
+            mishap = rng.choice(MISHAPS if self.kind == "tagged" else MISHAPS[:2]).item()
+        if mishap is not None:
+            steps = self._keep_part, self._add_foreign_log, self._spoil_tags
+            steps[MISHAPS.index(mishap)](rng)
+            self.events = [*self.events, mishap]
+        return self
+
+    def _keep_part(self, rng):
+        times_s = np.unique([self.truth[photo.location].time_s for photo in self.photos])
+        count = min(max(round(len(times_s) * rng.uniform(0.3, 0.7)), 8), len(times_s))
+        kept_s = times_s[rng.integers(len(times_s) - count + 1) :][:count]
+        self.photos = [photo for photo in self.photos if self.truth[photo.location].time_s in kept_s]
+        self.truth = {photo.location: self.truth[photo.location] for photo in self.photos}
+
+    def _add_foreign_log(self, rng):
+        """Of the same day. It may be the same mission over the next field, and it may replace the right log."""
+        later_s = rng.choice((-1.0, 1.0)) * rng.uniform(1500.0, 20_000.0)
+        flight = self.flights[0].repeat(later_s, rng.uniform(40.0, 90.0))
+        if rng.random() < 0.5:
+            by_timer = bool({"timer", "triggers by timer"} & set(self.events))
+            flight = _Flight.draw(rng, later_s, rng.uniform(-90.0, 90.0), by_timer=by_timer, shape=self.shape)
+        others = [log for log in self.logs if rng.random() < 0.6]
+        self.logs = [*others, flight.record("foreign.BIN", has_events="timer" not in self.events)]
+
+    def _spoil_tags(self, rng):
+        """The firmware of a camera writes a wrong longitude."""
+        off_deg = rng.choice((-44.0, 0.01, 0.001))
+        for row, photo in enumerate(self.photos):
+            wrong = replace(photo.position, longitude_deg=photo.position.longitude_deg + off_deg)
+            self.photos[row] = replace(photo, position=wrong)
 
     @property
     def has_logs(self):

@@ -25,7 +25,7 @@ from epitransfer.pipeline.core.points.tiling import choose_tile_size, enlarge_ti
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.core.workers.work import Map, Work
 from epitransfer.pipeline.depth.completion.views import label_places
-from epitransfer.pipeline.fuse.changed_ground import check_days_agree
+from epitransfer.pipeline.fuse.changed_ground import check_sorties_agree
 from epitransfer.pipeline.fuse.depth_observations import DepthObservations
 from epitransfer.pipeline.fuse.error_parts import label_datum, predict_depth_error, sample_points, summarize_errors
 from epitransfer.pipeline.fuse.flight_fusion import FusionFolders, fuse_depths
@@ -73,7 +73,7 @@ def fuse_points(inputs: FuseInputs, limits: FusionLimits, folders: FusionFolders
     transform = inputs.crs_from_enu
     points = PointDataset(folders.points)
     if distance_m := inputs.depth_facts.distance_m:
-        check_days_agree(points, inputs.flight.time_ns.values(), distance_m)
+        check_sorties_agree(points, inputs.flight.time_ns.values(), distance_m)
     sample = _leave_out_unproven(sample_points(points), folders.ghosts)
     facts = FuseFacts(
         crs=transform.crs.name,

@@ -175,7 +175,7 @@ def keep_rigs(sources: Sequence[LogSource]) -> IngestFacts:
             rows[PurePath(streams.log.location).name] = source.rig.list_rows()
             conflicts += source.rig.conflicts
             say("\n".join(source.rig.tabulate(streams.log.location)))
-        if streams.offsets.is_uncertain and streams.body_from_camera is not None:
+        if source.rig and streams.offsets.is_uncertain and streams.body_from_camera is not None:
             angles_deg = np.degrees(mount_angles(streams.body_from_camera)).tolist()
             lever_m = streams.lever_arm_m.tolist()
             mounts.append(RigidMount(angles_deg=angles_deg, lever_arm_m=lever_m, delay_s=streams.offsets.delay_s))

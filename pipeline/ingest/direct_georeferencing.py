@@ -24,15 +24,11 @@ from epitransfer.pipeline.ingest.georeferencing.located_photos import (
 from epitransfer.pipeline.ingest.georeferencing.log_sources import LogSource
 from epitransfer.pipeline.ingest.georeferencing.log_streams import Mount
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import LoggedFlight, PositionSource
-from epitransfer.pipeline.ingest.georeferencing.photo_poses import (
-    GeoreferencedPhotos,
-    PhotoMatches,
-    georeference,
-    list_locations,
-)
+from epitransfer.pipeline.ingest.georeferencing.photo_motion import Steps
+from epitransfer.pipeline.ingest.georeferencing.photo_poses import GeoreferencedPhotos, georeference
 from epitransfer.pipeline.ingest.model_placing import check_placing_files
 from epitransfer.pipeline.ingest.orientation.fixed_content import find_fixed_patterns
-from epitransfer.pipeline.ingest.orientation.timing.clock import match_successive_photos
+from epitransfer.pipeline.ingest.orientation.timing.clock import measure_steps
 from epitransfer.pipeline.ingest.recordings import IngestFolders, IngestInputs, Recordings
 from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.images.image_files import ImageFolders
@@ -90,7 +86,7 @@ def _match_clocks(job: IngestJob, photos: Sequence[PhotoRecord], marks: MarkAssi
     config = job.config
     images = job.recordings.images
     records = drop_unmeasured_attitudes([*photos, *(record for record, _ in images)])
-    matches: PhotoMatches = {}
+    steps: Steps = {}
     while True:
         placed = georeference(
             records=records,
@@ -99,14 +95,12 @@ def _match_clocks(job: IngestJob, photos: Sequence[PhotoRecord], marks: MarkAssi
             clock_offset_s=config.stated_offset_s,
             marks=marks.mark_by_photo,
             positions_of=config.positions_of,
-            matches=matches,
+            steps=steps,
             sortie_rule=config.sorties,
         )
-        if not placed.unmatched:
+        if not placed.unmeasured:
             break
-        wanted = {list_locations(group): group for group in placed.unmatched}
-        found = {key: match_successive_photos(job.work, group, job.inputs.rules) for key, group in wanted.items()}
-        matches = {**matches, **found}
+        steps = {**steps, **measure_steps(job.work, records, placed.unmeasured, job.folders.images, job.inputs.rules)}
     if config.use_positions:
         return placed
     return replace(placed, by_location={record.location: record.without_position() for record in placed.records})

@@ -413,6 +413,7 @@ def _check_recordings(
     unknown = ["whether the camera moved" + " while its positions were logged" * has_track]
     if not any(s.streams.log.cameras or (s.recording and not s.recording.camera_at(0, None).is_guess) for s in sources):
         unknown.append(_FOCAL_QUESTION)
+    unknown += ["when in the log a video was taken"] * any(has_log and s.video and not s.recording for s in sources)
     if not lacking:
         check_stream_images(sources)
     notes = [line for s in sources if s.rig for line in s.rig.tabulate(s.streams.log.location)]

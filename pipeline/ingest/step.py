@@ -50,12 +50,14 @@ from epitransfer.pipeline.ingest.orientation.oriented_tables import OrientedTabl
 from epitransfer.pipeline.ingest.orientation.revision import (
     LENS_ROUNDS,
     OrientedFlight,
+    adopt_poses,
     reconstruct,
     revise_lenses,
     revise_mount,
 )
 from epitransfer.pipeline.ingest.recordings import IngestFolders, IngestInputs, Recordings, read_recordings
 from epitransfer.pipeline.ingest.settings import IngestConfig
+from epitransfer.pipeline.ingest.unstated_mounts import mount_camera
 from epitransfer.pipeline.inputs.readers.files import find_logs
 
 __all__ = ["IngestFolders", "IngestInputs", "IngestedFlight", "KnownSite", "ingest_flight"]
@@ -123,11 +125,14 @@ def _try_spare_band(log: GeoreferencedFlight, model: OrientedFlight) -> tuple[Ge
 def _calibrate_boresights(
     log: GeoreferencedFlight, model: OrientedFlight
 ) -> tuple[GeoreferencedFlight, OrientedFlight]:
-    """If the photos of a bag show another mount than its own, they are georeferenced and oriented again with that."""
+    """If the photos show an unknown mount, or another than a bag's own, they are georeferenced again with that."""
     job = log.job
     recordings = job.recordings
-    if model.found.loose or not recordings.images:
+    if model.found.loose or not (recordings.images or any(streams.vehicle for streams in recordings.logs)):
         return log, model
+    if job.config.use_positions and (fixed := mount_camera(log, compare_with_log(model).frames)):
+        log = georeference_flight(fixed)
+        return log, adopt_poses(model, log.flight)
     mounted = estimate_mounts(job.work, recordings.sources, recordings.images, compare_with_log(model))
     if not mounted:
         return log, model

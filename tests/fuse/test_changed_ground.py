@@ -1,4 +1,4 @@
-"""Points of two days on one site."""
+"""Points of two sorties on one site."""
 
 from types import SimpleNamespace
 from unittest import mock
@@ -25,19 +25,21 @@ def check(rise_m, later_ns=WEEK_NS):
     table = pa.table({"x": x, "y": y, "z": z, "time": times, "quality": np.ones(len(x), np.uint8)})
     points = SimpleNamespace(tables=lambda: [table[:4000], table[4000:]], ground_scale=lambda: np.ones(3))
     with mock.patch.object(changed_ground, "coordinates", lambda rows: np.column_stack(rows.columns[:3])):
-        changed_ground.check_days_agree(points, [START_NS, START_NS + later_ns], 60.0)
+        changed_ground.check_sorties_agree(points, [START_NS, START_NS + later_ns], 60.0)
 
 
-@pytest.mark.parametrize("height_m", [2.0, -2.0])
-def test_a_pile_that_has_changed_stops_the_run(height_m):
+@pytest.mark.parametrize(
+    ("height_m", "later_ns", "later"), [(2.0, WEEK_NS, "2024-06-08T08:00"), (-2.0, 600 * 10**9, "2024-06-01T08:10")]
+)
+def test_a_pile_that_has_changed_stops_the_run(height_m, later_ns, later):
     with pytest.raises(MissingInformationError) as error:
-        check(lambda x, y: height_m * (np.hypot(x - 30.0, y - 30.0) < 12.0))
-    assert "between 2024-06-01 and 2024-06-08" in error.value.found
+        check(lambda x, y: height_m * (np.hypot(x - 30.0, y - 30.0) < 12.0), later_ns)
+    assert f"between the sorties of 2024-06-01T08:00 and {later}" in error.value.found
 
 
 def test_a_lorry_a_wall_and_grass_do_not():
     assert check(lambda x, y: 3.0 * ((np.abs(x - 30.0) < 1.5) & (np.abs(y - 30.0) < 8.0)) + 0.15) is None
 
 
-def test_the_photos_of_one_day_are_not_compared():
-    assert check(lambda x, _: 2.0 * (x < 50.0), later_ns=600 * 10**9) is None
+def test_the_photos_of_one_sortie_are_not_compared():
+    assert check(lambda x, _: 2.0 * (x < 50.0), later_ns=60 * 10**9) is None

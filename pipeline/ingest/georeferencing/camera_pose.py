@@ -175,6 +175,12 @@ def camera_poses(streams: LogStreams, at_ns: Nanoseconds) -> CameraPoses:
     )
 
 
+def find_aims(streams: LogStreams, at_ns: Nanoseconds) -> Floats:
+    """(k, 3, 3) attitudes of the camera; or those of the body, if the camera's place on it is unknown."""
+    track = LoggedTrack.from_streams(streams)
+    return (_body_at if _missing_attitude(streams) else _camera_at)(streams, track, at_ns)[0]
+
+
 def _positions_at(track: LoggedTrack, at_ns: Nanoseconds, centre_m: Floats, where: Bracket) -> PositionStream | None:
     """The positions and heights of the camera, with the logged sigmas; None in a local frame."""
     logged = track.stream

@@ -1,4 +1,4 @@
-"""Finds where the clock of a camera was set between two photos: each side then fits the events at its own offset.
+"""Finds where the clock of a camera was set between two photos: each side then fits a log at its own offset.
 
 The camera's counter goes on all the same. So running numbers show which offsets belong together.
 """
@@ -6,32 +6,33 @@ The camera's counter goes on all the same. So running numbers show which offsets
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import product
 
 import numpy as np
 
+from epitransfer.pipeline.core.geometry.arrays import Bools
 from epitransfer.pipeline.ingest.georeferencing.camera_clock import (
     ClockEvidence,
     ClockMatch,
     PhotoTimes,
-    find_clock_matches,
     photo_times,
     read_counter,
 )
-from epitransfer.pipeline.ingest.georeferencing.clock_choice import ClockCandidate
+from epitransfer.pipeline.ingest.georeferencing.clock_choice import has_same_offset
+from epitransfer.pipeline.ingest.georeferencing.clock_priors import Expectation
+from epitransfer.pipeline.ingest.georeferencing.clock_scores import MARGIN, ClockCandidate
 from epitransfer.pipeline.ingest.georeferencing.exposure_alignment import FEWEST_MATCHES
 from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams
 from epitransfer.pipeline.ingest.georeferencing.sorties import LAST_NUMBER
 from epitransfer.pipeline.inputs.readers.flight_log import ExposureStream
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
 
-FEWEST_FOR_NEW_CLOCK = 8
-"""So many events are needed to show that a clock was set between two flights."""
-# Two offsets must give this many more photos an event than one does.
-_LEAST_GAIN = 2
-# A clock that is set forward leaves a gap. So many of the longest are tried.
-_GAPS = 4
+# Log-odds that a clock was set between two given photos, and that the counter tells how many events lie between them.
+_STEP_ODDS, _COUNTER_ODDS = -3.0, 8.0
+# A clock that is set forward leaves a gap. So many are tried, if they exceed the usual interval by this factor.
+_GAPS, _LONG_GAP = 4, 1.5
 # A running number predicts the event of a photo that is at most so many further.
 _FARTHEST_NUMBER = 10
 
@@ -54,14 +55,14 @@ class CountedEvent:
         return [cls(photos.records[row], streams, match.events, int(match.event[row])) for row in rows[[0, -1]]]
 
 
-def predict_offset(photos: PhotoTimes, streams: LogStreams, known: Sequence[CountedEvent]) -> float | None:
-    """The offset of a clock, s, if its first or last photo follows another one of that camera by its number."""
+def predict_offset(photos: PhotoTimes, streams: LogStreams, known: Sequence[CountedEvent]) -> Expectation | None:
+    """The offset of a clock if its first or last photo follows another one of that camera by its number."""
     for neighbour in (one for one in known if one.streams is streams and one.photo.body == photos.records[0].body):
         for row in (0, -1):
             further = _count_further(neighbour.photo, photos.records[row])
             if further and 0 <= neighbour.event + further < len(neighbour.events.time_ns):
                 event_ns = streams.utc_from_log(neighbour.events.time_ns[[neighbour.event + further]])[0]
-                return float(event_ns - photos.time_ns[row]) / 1e9 - photos.tick_s / 2.0
+                return Expectation.of_other_log(float(event_ns - photos.time_ns[row]) / 1e9 - photos.tick_s / 2.0)
     return None
 
 
@@ -72,60 +73,54 @@ def _count_further(one: PhotoRecord, other: PhotoRecord) -> int:
     return further if abs(further) <= _FARTHEST_NUMBER else 0
 
 
-def find_clock_step(photos: PhotoTimes, logs: Sequence[LogStreams], whole: ClockMatch | None) -> int | None:
-    """The first photo after the step, if there is one. `whole` is the best match of all photos in these logs."""
-    if photos.from_log or photos.from_marks or (whole and whole.evidence is ClockEvidence.SAME_CLOCK):
+def find_clock_step(
+    photos: PhotoTimes, whole: ClockCandidate, search: Callable[[PhotoTimes], list[ClockCandidate]]
+) -> int | None:
+    """The first photo after the step, if two offsets score clearly better than the best one for all photos."""
+    match = whole.match
+    has_event = match.event >= 0
+    n_spare = len(match.events.time_ns) - has_event.sum() if match.events else 0
+    n_astray = np.sum(~has_event & (whole.covers | (n_spare >= FEWEST_MATCHES)))
+    if photos.from_log or photos.from_marks or match.evidence is ClockEvidence.SAME_CLOCK or n_astray < 2:
         return None
-    # Photos may have been refused although one offset fits them all.
-    rivals = [whole] if whole else [match for streams in logs for match in _match_events(photos, streams)]
-    n_anchors = max((match.anchors for match in rivals if match.evidence is ClockEvidence.EVENTS), default=0)
-    best: int | None = None
-    most = n_anchors + _LEAST_GAIN - 1
-    for streams in logs:
-        n_events = max((len(events.time_ns) for events in streams.events), default=0)
-        for cut in _list_cuts(photos):
-            if min(n_events, len(photos.records)) > most and (count := _count_events(photos, streams, cut)) > most:
-                best, most = cut, count
-    return best
+    scores = {cut: _score_cut(photos, cut, whole, search) for cut in _list_cuts(photos, has_event)}
+    return max((cut for cut in scores if scores[cut] > whole.score + MARGIN), key=scores.__getitem__, default=None)
 
 
-def find_clock_restart(photos: PhotoTimes, logs: Sequence[LogStreams], whole: ClockCandidate) -> int | None:
-    """The same for a clock that has started again with another flight, whose photos then seem to be in this log."""
-    with_event = np.flatnonzero(whole.match.event >= 0)
-    if photos.from_log or photos.from_marks or not len(with_event):
-        return None
-    for cut in (int(with_event[0]), int(with_event[-1]) + 1, *_list_cuts(photos)):
-        side = min((slice(cut), slice(cut, None)), key=lambda side: np.count_nonzero(whole.match.event[side] >= 0))
-        records = photos.records[side]
-        if len(records) < FEWEST_FOR_NEW_CLOCK or not whole.covers[side].any():
-            continue
-        matches = (one for log in logs if log is not whole.streams for one in _match_events(photo_times(records), log))
-        if any(match.anchors == len(records) > 2 * np.count_nonzero(whole.match.event[side] >= 0) for match in matches):
-            return cut
-    return None
+def _list_cuts(photos: PhotoTimes, has_event: Bools) -> set[int]:
+    """At the longest gaps in time, at the longest in the counter, and where the events begin and end."""
+    gaps_s = np.diff(photos.time_ns) / 1e9
+    longest = np.argsort(-gaps_s, kind="stable")[:_GAPS]
+    cuts = list(longest[gaps_s[longest] > _LONG_GAP * np.median(gaps_s) + photos.tick_s] + 1)
+    skips = np.abs(np.diff([read_counter(photo) or 0 for photo in photos.records])) % (LAST_NUMBER - 2)
+    cuts += [np.argmax(skips) + 1] if skips.max() > FEWEST_MATCHES else []
+    cuts += [np.argmax(has_event), len(has_event) - np.argmax(has_event[::-1])]
+    return {int(cut) for cut in cuts if FEWEST_MATCHES <= cut <= len(has_event) - FEWEST_MATCHES}
 
 
-def _list_cuts(photos: PhotoTimes) -> Iterator[int]:
-    longest = np.argsort(-np.diff(photos.time_ns), kind="stable")[:_GAPS] + 1
-    return (cut for cut in longest.tolist() if FEWEST_MATCHES <= cut <= len(photos.records) - FEWEST_MATCHES)
-
-
-def _count_events(photos: PhotoTimes, streams: LogStreams, cut: int) -> int:
-    """How many photos get an event if both sides of a cut have an offset of their own; 0 unless they fit together."""
+def _score_cut(
+    photos: PhotoTimes, cut: int, whole: ClockCandidate, search: Callable[[PhotoTimes], list[ClockCandidate]]
+) -> float:
+    """Of the best candidates of both sides together; -inf unless these need a step."""
     sides = [photo_times(side) for side in (photos.records[:cut], photos.records[cut:])]
-    before, after = (_match_events(side, streams) for side in sides)
-    counts = [0]
-    for one, other in ((one, other) for one in before for other in after):
-        last = CountedEvent.list_ends(sides[0], streams, one)[-1]
-        first = CountedEvent.list_ends(sides[1], streams, other)[0]
-        if further := _count_further(last.photo, first.photo):
-            fits = first.event - last.event == further
-        else:
-            fits = first.event > last.event and not (one.is_ambiguous or other.is_ambiguous)
-        counts.append((one.anchors + other.anchors) * fits)
-    return max(counts)
+    before, after = ([one for one in search(side) if not one.match.is_guess] for side in sides)
 
+    def score(pair: tuple[ClockCandidate, ClockCandidate]) -> float:
+        one, other = pair
+        total = one.score + other.score - min(one.clock, other.clock)
+        if has_same_offset(one, other):
+            return total - _STEP_ODDS
+        if one.streams is other.streams and one.match.log_ns[-1] >= other.match.log_ns[0]:
+            return -np.inf
+        counted = CountedEvent.list_ends(sides[0], one.streams, one.match)
+        if expected := predict_offset(sides[1], other.streams, counted[-1:]):
+            is_counted = abs(expected.offset_s - other.match.offset_s) < photos.tick_s + expected.sigma_s
+            return total + (_COUNTER_ODDS if is_counted else -_COUNTER_ODDS)
+        return total
 
-def _match_events(photos: PhotoTimes, streams: LogStreams) -> list[ClockMatch]:
-    found = find_clock_matches(photos, streams, None)
-    return [] if isinstance(found, str) else [match for match in found if match.evidence is ClockEvidence.EVENTS]
+    best = max(product(before, after), key=score, default=None)
+    if best is None or has_same_offset(*best):
+        return -np.inf
+    # The photos of another flight, which are not in this log anyway, get their turn later.
+    is_contested = best[0].streams is best[1].streams or (whole.covers[:cut].any() and whole.covers[cut:].any())
+    return score(best) + _STEP_ODDS if is_contested else -np.inf

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import reduce
 
 import numpy as np
 from scipy.special import ndtr
@@ -17,9 +17,7 @@ FEWEST_MATCHES = 3
 COARSE_TICK_S = 0.1
 # Limits of one sigma of the time that a camera writes: with a fine tick, with a coarse one, and the largest.
 _LEAST_SIGMA_S, _COARSE_JITTER_S, _JITTER_S = 0.002, 0.02, 0.15
-# The best offset must lead the next one by this much, log-odds.
-MARGIN = 6.5
-# Offsets further behind the best one are not polished.
+# Offsets further behind the best one are no proposals, log-odds.
 _HOPELESS = 30.0
 # A photo's event is certain if each other event is less likely than this.
 _LARGEST_ALTERNATIVE_PROBABILITY = 0.003
@@ -29,8 +27,10 @@ LOGGED_ODDS = 150.0
 _STRAY_SHARE, _STRAY_S = 0.005, 0.1
 _REACH_SIGMAS = 3.5
 _RESCALE_ABOVE = 1e100
-# How many offsets are tested: by votes, with all assignments, and refined.
-_VOTED, _TESTED, _REFINED = 1500, 150, 20
+# How many offsets are tested: by votes, with all assignments, refined, and around a preferred one.
+_VOTED, _TESTED, _REFINED, _NEAR = 1500, 150, 20, 4
+# Even between dense events, some times have none.
+_LARGEST_CHANCE = 0.9
 _MOST_BINS = 4_000_000
 _ROUNDS = 4
 # Drift is only estimated for flights long enough to show it.
@@ -48,8 +48,8 @@ class EventMatches:
     event: Ints  # (n,) index of each photo's event, or -1
     residual_s: Floats  # (n,) event time minus predicted time; NaN without an event
     alternatives: tuple[Ints, ...]  # for each photo, the events that may be its own instead
-    rival: EventMatches | None = None  # the next offset that is nearly as good; None if this one is clear
-    score: float = 0.0  # log-odds without the prior, on a scale that is the same for all streams of events
+    chance: float  # that any time between the events would match one
+    sharpness: float  # log-odds of the residuals against those that just match
 
     @property
     def matched(self) -> int:
@@ -62,7 +62,6 @@ class _Problem:
     photo_s: Floats  # (n,) middle of the tick, relative to the middle photo
     event_s: Floats  # (m,)
     tick_s: float
-    prior: tuple[float, float] | None  # expected offset and its sigma
     unit_s: float  # scale of the residuals' density: the time within which photos and events match by chance
     kept_odds: float = 1.0  # odds that an event has its photo on the card; test shots and lost files have none
 
@@ -82,18 +81,17 @@ class _Alignment:
 
 
 def align_photos_to_events(
-    photo_s: Floats, event_s: Floats, tick_s: float, prior: tuple[float, float] | None = None
-) -> EventMatches | None:
-    """Finds the offset between photos and events, both in order, from their intervals; None with too few.
+    photo_s: Floats, event_s: Floats, tick_s: float, near_s: Sequence[float] = ()
+) -> list[EventMatches]:
+    """The offsets between photos and events, both in order, that their intervals allow; the best comes first.
 
-    Photo times are rounded down to the camera's tick. `prior` is the expected offset and its sigma, s.
+    Photo times are rounded down to the camera's tick. Regular events allow too many, so those `near_s` are preferred.
     """
     if min(len(photo_s), len(event_s)) < FEWEST_MATCHES:
-        return None
+        return []
     middle_s = float(np.median(photo_s)) + tick_s / 2.0
-    known = None if prior is None else (prior[0] + middle_s, prior[1])
-    problem = _Problem(photo_s + tick_s / 2.0 - middle_s, event_s, tick_s, known, _unit_s(tick_s, _JITTER_S))
-    candidates = _shortlist_offsets(problem)
+    problem = _Problem(photo_s + tick_s / 2.0 - middle_s, event_s, tick_s, _unit_s(tick_s, _JITTER_S))
+    candidates = _shortlist_offsets(problem, np.add(near_s, middle_s))
     # The best candidates show how exact the times are, and how many events have a photo.
     fits = [_refine(problem, candidate) for candidate in candidates[:3]]
     sigma_s = min((fit.sigma_s for fit in fits), default=_JITTER_S)
@@ -101,17 +99,14 @@ def align_photos_to_events(
     kept_odds = max((matched + 1.0) / (len(event_s) - matched + 1.0), 1.0)
     problem = replace(problem, unit_s=_unit_s(tick_s, sigma_s), kept_odds=kept_odds)
     found = sorted((_refine(problem, candidate) for candidate in candidates), key=lambda fit: -fit.score)
+    found = [fit for fit in found if found[0].score - fit.score < _HOPELESS]
     if tick_s >= COARSE_TICK_S:
-        likely = [fit for fit in found if found[0].score - fit.score < _HOPELESS]
-        found = sorted((_polish(problem, fit) for fit in likely), key=lambda fit: -fit.score)
-    near = [_match_events(problem, fit, middle_s) for fit in found if found[0].score - fit.score < MARGIN]
-    if not near or near[0].matched < FEWEST_MATCHES:
-        return None
+        found = sorted((_polish(problem, fit) for fit in found), key=lambda fit: -fit.score)
     distinct: list[EventMatches] = []
-    for one in near:
-        if all(_differs(other, one) for other in distinct):
+    for one in (_match_events(problem, fit, middle_s) for fit in found):
+        if one.matched >= FEWEST_MATCHES and all(_differs(other, one) for other in distinct):
             distinct.append(one)
-    return reduce(lambda rival, one: replace(one, rival=rival), reversed(distinct))
+    return distinct
 
 
 def _match_events(problem: _Problem, fit: _Alignment, middle_s: float) -> EventMatches:
@@ -127,9 +122,12 @@ def _match_events(problem: _Problem, fit: _Alignment, middle_s: float) -> EventM
         likely = low + np.flatnonzero(share > _LARGEST_ALTERNATIVE_PROBABILITY)
         alternatives.append(likely[likely != own])
     first_s = fit.offset_s + fit.drift * float(problem.photo_s[0]) - middle_s
-    score = _scored(replace(problem, prior=None, unit_s=_unit_s(problem.tick_s, _JITTER_S), kept_odds=1.0), fit).score
+    unit_s = _unit_s(problem.tick_s, _JITTER_S)
+    score = _scored(replace(problem, unit_s=unit_s, kept_odds=1.0), fit).score
+    sharpness = score - len(known_s) * float(np.log1p(LOGGED_ODDS))
+    chance = min(unit_s / max(float(np.median(np.diff(problem.event_s))), unit_s), _LARGEST_CHANCE)
     return EventMatches(
-        first_s, fit.drift, fit.sigma_s, offset_sigma_s, event, residual_s, (*alternatives,), None, score
+        first_s, fit.drift, fit.sigma_s, offset_sigma_s, event, residual_s, (*alternatives,), chance, sharpness
     )
 
 
@@ -142,8 +140,8 @@ def _differs(one: EventMatches, other: EventMatches) -> bool:
 # --- the search for offsets
 
 
-def _shortlist_offsets(problem: _Problem) -> list[_Alignment]:
-    """The most likely offsets without drift: by votes, then by all assignments."""
+def _shortlist_offsets(problem: _Problem, near_s: Floats) -> list[_Alignment]:
+    """The most likely offsets without drift: by votes, then by all assignments; and the best around each `near_s`."""
     low_s, high_s = (float(problem.event_s[end] - problem.photo_s[-1 - end]) for end in (0, -1))
     flown_s = min(float(np.ptp(problem.photo_s)), float(np.ptp(problem.event_s)))
     reach_s = problem.tick_s / 2.0 + _JITTER_S + LARGEST_DRIFT / 2.0 * flown_s
@@ -154,21 +152,31 @@ def _shortlist_offsets(problem: _Problem) -> list[_Alignment]:
         votes[np.unique(((problem.event_s - time_s - low_s) / width_s).astype(np.int64) + 2)] += 1
     # The votes for the right offset may fall into four bins. Neighbouring bins count the same votes.
     around = votes[:-3] + votes[1:-2] + votes[2:-1] + votes[3:]
-    offsets = [] if problem.prior is None else [problem.prior[0]]
-    taken = np.zeros(len(around), np.bool_)
-    for index in np.argsort(-around, kind="stable")[:_VOTED].tolist():
-        if around[index] and not taken[index]:
+    voted = np.argsort(-around, kind="stable")[:_VOTED]
+    halfway_s = (problem.event_s[1:] + problem.event_s[:-1]) / 2.0
+
+    def shortlist(indices: Ints, n_tested: int, n_kept: int) -> list[_Alignment]:
+        taken = np.zeros(len(around), np.bool_)
+        scored: list[_Alignment] = []
+        for index in indices.tolist():
+            if not around[index] or taken[index] or len(scored) == n_tested:
+                continue
             taken[max(index - 1, 0) : index + 2] = True
-            offsets.append(low_s + index * width_s)
-    scored, halfway_s = [], (problem.event_s[1:] + problem.event_s[:-1]) / 2.0
-    for offset_s in offsets[:_TESTED]:
-        predicted_s = problem.photo_s + offset_s
-        apart_s = problem.event_s[np.searchsorted(halfway_s, predicted_s)] - predicted_s
-        # Regular triggers fit hundreds of offsets nearly as well, so each must be exact before they are compared.
-        near_s = apart_s[np.abs(apart_s) <= reach_s]
-        shift_s = float(np.median(near_s)) if len(near_s) else 0.0
-        scored.append(_scored(problem, _Alignment(offset_s + shift_s, 0.0, _JITTER_S)))
-    return sorted(scored, key=lambda candidate: -candidate.score)[:_REFINED]
+            offset_s = low_s + index * width_s
+            predicted_s = problem.photo_s + offset_s
+            apart_s = problem.event_s[np.searchsorted(halfway_s, predicted_s)] - predicted_s
+            # Regular triggers fit hundreds of offsets nearly as well, so each must be exact before they are compared.
+            apart_s = apart_s[np.abs(apart_s) <= reach_s]
+            shift_s = float(np.median(apart_s)) if len(apart_s) else 0.0
+            scored.append(_scored(problem, _Alignment(offset_s + shift_s, 0.0, _JITTER_S)))
+        return sorted(scored, key=lambda candidate: -candidate.score)[:n_kept]
+
+    found = shortlist(voted, _TESTED, _REFINED)
+    step_s = max(float(np.median(np.diff(problem.event_s))), reach_s)
+    for offset_s in near_s.tolist():
+        nearby = np.flatnonzero(np.abs(low_s + width_s * np.arange(len(around)) - offset_s) < _NEAR / 2.0 * step_s)
+        found += shortlist(nearby[np.argsort(-around[nearby], kind="stable")], _REFINED, _NEAR)
+    return list(dict.fromkeys(found))
 
 
 def _refine(problem: _Problem, best: _Alignment) -> _Alignment:
@@ -215,11 +223,7 @@ def _polish(problem: _Problem, fit: _Alignment) -> _Alignment:
 
 
 def _scored(problem: _Problem, fit: _Alignment) -> _Alignment:
-    """The alignment with its log-odds, the prior included."""
-    score = _log_odds(_find_candidate_events(problem, fit))
-    if problem.prior is not None:
-        score -= 0.5 * ((fit.offset_s - problem.prior[0]) / problem.prior[1]) ** 2
-    return replace(fit, score=score)
+    return replace(fit, score=_log_odds(_find_candidate_events(problem, fit)))
 
 
 def _fit_offset_and_drift(problem: _Problem, at: Ints, event: Ints) -> _Alignment:

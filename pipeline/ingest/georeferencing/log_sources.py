@@ -8,6 +8,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from epitransfer.pipeline.core.errors import EpiTransferError, InputError
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.bag_topics import select_topics
@@ -111,24 +113,26 @@ def _read_source(
 def _join_videos(
     select: Callable[..., LogStreams], files: Sequence[tuple[VideoFile, Subtitles | None]], tracks: Sequence[FlightLog]
 ) -> list[LogSource]:
-    """One source per recording. If anything has positions, a video needs its time: from subtitles or a log's flag."""
+    """One source per recording. Subtitles or a log's flag give it its time; otherwise its frames are as photos."""
+    videos = []
     if tracks or any(subtitles for _, subtitles in files):
-        flagged = [log for log in tracks if log.recordings]
-        videos = join_videos(files, partial(find_logged_video, logs=flagged) if flagged else None)
-        return [
-            LogSource(
-                select(v.subtitles.log, None), v.images, v.files[0].location, v, orientation=v.files[0].orientation
-            )
-            for v in videos
-        ]
+        videos = join_videos(files, partial(find_logged_video, logs=tracks) if tracks else None)
+    sources = [
+        LogSource(select(v.subtitles.log, None), v.images, v.files[0].location, v, orientation=v.files[0].orientation)
+        for v in videos
+    ]
+    joined = {file.location for video in videos for file in video.files}
     loss = "the video has no subtitles, so its frames have no positions. If the drone wrote an .SRT file, copy it too"
-    logs = [
-        (FlightLog(file.location, "video", {}, TimeBase("boot"), losses=(loss + file.track_note,)), file)
-        for file, _ in files
-    ]
-    return [
-        LogSource(select(log, None), file.frames, file.location, orientation=file.orientation) for log, file in logs
-    ]
+    for file in (file for file, _ in files if file.location not in joined):
+        log = FlightLog(file.location, "video", {}, TimeBase("boot"), losses=(loss + file.track_note,))
+        if tracks:
+            # A video without a date is as a camera whose clock was never set.
+            start_ns = np.array([round(1e9 * np.nan_to_num(file.created_s))])
+            log = replace(
+                log, time_base=TimeBase("boot", np.zeros(1, np.int64), start_ns, source="its date"), losses=()
+            )
+        sources.append(LogSource(select(log, None), file.frames, file.location, orientation=file.orientation))
+    return sources
 
 
 def _join_logs(

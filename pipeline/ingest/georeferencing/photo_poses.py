@@ -5,85 +5,64 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import PurePosixPath
 from typing import Any
 
 import numpy as np
 
-from epitransfer.pipeline.core.errors import MissingInformationError
-from epitransfer.pipeline.core.geometry.arrays import Floats
-from epitransfer.pipeline.core.geometry.poses import TAG_AGE_S
 from epitransfer.pipeline.core.progress import format_length, pluralize
 from epitransfer.pipeline.ingest.georeferencing.camera_clock import (
-    ROUGH_OFFSET_S,
     STAMP_SIGMA_S,
     UTC_TIME_SOURCES,
     ClockEvidence,
     ClockMatch,
     PhotoTimes,
-    expect_offset,
-    find_clock_matches,
     find_unmatched_exposures,
-    format_time_span,
-    guess_time_zones,
     image_times,
-    is_rough,
-    is_time_zone,
     photo_times,
 )
 from epitransfer.pipeline.ingest.georeferencing.camera_pose import check_gimbal_against_mount
-from epitransfer.pipeline.ingest.georeferencing.clock_choice import (
-    ClockCandidate,
-    ClockChoice,
-    choose_clock,
+from epitransfer.pipeline.ingest.georeferencing.clock_choice import ClockChoice, choose_clock, list_logs_of_flight
+from epitransfer.pipeline.ingest.georeferencing.clock_messages import (
+    OpenClock,
     describe_clock,
+    describe_doubt,
     name_owner,
-    select_tested,
 )
-from epitransfer.pipeline.ingest.georeferencing.clock_steps import (
-    FEWEST_FOR_NEW_CLOCK,
-    CountedEvent,
-    find_clock_restart,
-    find_clock_step,
-    predict_offset,
+from epitransfer.pipeline.ingest.georeferencing.clock_priors import ClockPrior, Expectation
+from epitransfer.pipeline.ingest.georeferencing.clock_scores import (
+    MARGIN,
+    WRONG_TAGS,
+    ClockCandidate,
+    ClockSearch,
+    list_pairs,
 )
-from epitransfer.pipeline.ingest.georeferencing.clock_tests import (
-    PairRays,
-    can_test_clock,
-    hides_clock_error,
-    measure_pair_errors,
-    refine_clock_offset,
-)
+from epitransfer.pipeline.ingest.georeferencing.clock_steps import CountedEvent, find_clock_step, predict_offset
 from epitransfer.pipeline.ingest.georeferencing.exposure_marks import apply_mark
 from epitransfer.pipeline.ingest.georeferencing.lever_arms import PositionsOf
 from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams, select_gimbal
 from epitransfer.pipeline.ingest.georeferencing.named_rows import find_rows
 from epitransfer.pipeline.ingest.georeferencing.offer_checks import check_offers, check_same_site, find_far_tags
 from epitransfer.pipeline.ingest.georeferencing.offers import Offer, offer_mark, offer_rows, offer_track
+from epitransfer.pipeline.ingest.georeferencing.photo_motion import MOST_AGAINST_SWAY, LoggedPath, Steps
 from epitransfer.pipeline.ingest.georeferencing.pose_choice import PoseChoice, build_record, choose_poses
 from epitransfer.pipeline.ingest.georeferencing.sorties import Sortie, SortieRule, find_sorties, number_photos
 from epitransfer.pipeline.ingest.georeferencing.stale_tags import (
     drop_first_fix,
+    drop_position,
     drop_positions_without_fix,
     drop_stale_positions,
 )
 from epitransfer.pipeline.inputs.readers.photos.mrk import ExposureMark
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
 
-# A camera's clock drifts less between the flights of a card.
-_SAME_CLOCK_S = 10.0
-# A share of the photos of one clock.
-_FEW_PHOTOS = 0.25
 _FAR_TAG = "its position tag is far from the log at its time, so it may be of another camera or flight"
-# An offset in whole seconds is right if the photos agree with it within one.
-_RIGHT_OFFSET_S = 1.0
-# Where they cannot show that, it has this sigma.
-_ROUGH_SIGMA_S = ROUGH_OFFSET_S / 3.0
+_WRONG_TAG = "its position tag is far from the log that the photos fit, so it is not used"
+# The motion of photos cannot improve an offset with a smaller sigma.
+_EXACT_S = 0.1
 # A glitch spoils the photos within this time.
 _GLITCH_NS = 10_000_000_000
-
-PhotoMatches = Mapping[tuple[str, ...], Sequence[PairRays]]
-"""The matches among some photos in order of time, by their locations."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,9 +94,9 @@ class GeoreferencedPhotos:
     offers: dict[str, list[Offer]] = field(default_factory=lambda: defaultdict(list))  # beside the tags
     choices: Sequence[PoseChoice] = ()
     refusals: dict[str, str] = field(default_factory=dict)  # why a log does not fit the photos
-    matches: PhotoMatches | None = None  # None if photos cannot be matched
-    # Photos whose matches would decide their times, and are missing. The result is only final without such photos.
-    unmatched: list[PhotoTimes] = field(default_factory=list)
+    steps: Steps | None = None  # None if photos cannot be matched
+    # Pairs of photos whose steps would decide their times, and are missing. The result is only final without them.
+    unmeasured: list[tuple[str, str]] = field(default_factory=list)
     sorties: Sequence[Sortie] = ()
     _is_offset_spent: bool = False  # Whether events show that the user's offset is that of one of the clocks so far
     _counted: list[CountedEvent] = field(default_factory=list)
@@ -161,9 +140,9 @@ class GeoreferencedPhotos:
     def assign_by_stamp(self, number: int, streams: LogStreams) -> None:
         """Takes the offers of a log for its own images."""
         names = [name for name, stamp in self.stamps.items() if stamp.log_index == number and name in self.as_read]
-        if count := len(names):
+        if names:
             log_ns = np.array([self.stamps[name].log_ns for name in names], np.int64) + streams.offsets.delay_ns
-            match = ClockMatch(log_ns, np.full(count, STAMP_SIGMA_S), np.full(count, -1), ("",) * count, "", 0.0, 0.0)
+            match = replace(ClockMatch.at(log_ns, STAMP_SIGMA_S), offset_sigma_s=0.0)
             self._take_offers(names, streams, match, "log stamp")
             self._choose()
 
@@ -202,58 +181,89 @@ class GeoreferencedPhotos:
 
     def assign_by_clock(self, clock: str, group: Sequence[PhotoRecord]) -> None:
         """Takes offers for images of one clock, flight by flight. Raises an error if no log clearly fits a camera."""
-        stamped = group[0].location in self.stamps
-        logs = self._list_timed_logs(group)
+        paths = [LoggedPath(streams) for streams in self._list_timed_logs(group)]
         waiting = list(group)
-        refused: list[str] = []
-        ambiguity = ""
-        known: ClockCandidate | None = None
-        given_s = None if self._is_offset_spent else self.clock_offset_s
-        while waiting and logs:
+        known: tuple[float, int] | None = None
+        stated_s = None if self._is_offset_spent or group[0].location in self.marks else self.clock_offset_s
+        reason = "no log covers its time" if self.clocks else ""
+        while waiting and paths:
             photos = self._times(waiting)
-            # The user's offset does not apply to a video clock that counts from the start of the video, nor to marks.
-            stated_s = None if photos.from_marks or (photos.from_log and not photos.is_utc) else given_s
-            known_s = known.match.offset_s if known else None
-            candidates, refused = self._find_candidates(photos, logs, stated_s, known_s)
-            candidates = _drop_other_clocks(known, candidates)
-            choice = self._choose_clock(photos, candidates, logs, expect_offset(photos, stated_s, known_s))
-            best = choice.chosen[0] if choice.chosen else None
-            if cut := _find_cut(photos, logs, best):
+            logs = [path.streams for path in paths]
+            prior = ClockPrior.of(photos, stated_s)
+            if known:
+                prior = prior.add(Expectation.of_other_log(known[0], np.abs(photos.time_ns - known[1]).max() / 1e9))
+            search = partial(self._list_candidates, paths, prior, stated_s)
+            candidates = search(photos)
+            choice = choose_clock(candidates)
+            self._ask_for_steps(photos, choice)
+            self._note_refusals(photos, logs, candidates, prior)
+            if choice and not self.unmeasured and (cut := find_clock_step(photos, choice.best, search)):
                 self._assign_around_step(clock, photos, cut)
                 return
-            if best is None:
-                ambiguity = choice.reason
+            if choice is None or not choice.is_clear:
+                left_open = OpenClock.of(photos, choice, prior)
+                if len(waiting) == len(group):
+                    self._refuse(clock, photos, left_open)
+                reason = f"{left_open}; {left_open.remedy}"
                 break
-            chosen = [self._test_offset(photos, one, stated_s) for one in choice.chosen]
-            if ambiguity := self._describe_guess(chosen[0]):
-                break
+            best = choice.best
             self._is_offset_spent |= stated_s is not None and best.match.evidence is ClockEvidence.EVENTS
-            doubts = [choice.reason] if choice.reason else []
-            if known and not _keeps_clock(known, best):
-                differ = f"{best.log_name} disagrees with {known.log_name} ({known.match.offset_s:+.1f} s)"
-                doubts.append(f"{differ}: unless the clock was set between them, leave out the log of another flight")
-            known = best if best.match.anchors and best.streams.clock else known
-            waiting = self._assign_flight(clock, photos, chosen, doubts)
-            logs = [streams for streams in logs if all(streams is not one.streams for one in choice.chosen)]
-        refused = [ambiguity] if ambiguity else refused
-        is_spare = all(one.log.repeats_tags for one in self.logs) and all(one.position for one in group)
-        if (
-            refused
-            and len(waiting) == len(group)
-            and not (stamped or is_spare or all(one.placed_by_log for one in group))
-        ):
-            self._refuse(clock, group, refused)
-        # Frames of one video without a matching log are no error, because other videos may work.
-        reason = "; ".join(refused) if stamped or ambiguity or len(waiting) == len(group) else ""
+            if best.match.anchors and best.streams.clock:
+                known = best.match.offset_s, int(photos.time_ns[np.argmax(best.covers)])
+            chosen = list_logs_of_flight(best, candidates, logs)
+            waiting = self._assign_flight(clock, photos, chosen, describe_doubt(photos, best, prior))
+            if best.tags == WRONG_TAGS:
+                self._drop_tags([one.location for one, is_in in zip(photos.records, best.covers, strict=True) if is_in])
+            paths = [path for path in paths if all(path.streams is not one.streams for one in chosen)]
+            reason = "no log covers its time"
         for record in waiting:
-            self._mark_unplaced(record, reason or ("no log covers its time" if self.clocks else ""))
+            self._mark_unplaced(record, reason)
         self._choose()
 
-    def _refuse(self, clock: str, group: Sequence[PhotoRecord], refused: Sequence[str]) -> None:
-        """Raises an error, unless matches may still decide, or a log has placed other photos of this model."""
-        models = {(one.make, one.model) for one in self.records if one.placed_by_log}
-        if not self.unmatched and (group[0].make, group[0].model) not in models:
-            raise _clock_mismatch_error(clock, self._times(group).records, self.logs, refused)
+    def _list_candidates(
+        self, paths: Sequence[LoggedPath], prior: ClockPrior, stated_s: float | None, photos: PhotoTimes
+    ) -> list[ClockCandidate]:
+        found = []
+        for path in paths:
+            own = prior.add(predict_offset(photos, path.streams, self._counted)) if path.streams.clock else ClockPrior()
+            found += ClockSearch(photos, path, own, self.steps or {}).list_candidates(stated_s)
+        return found
+
+    def _note_refusals(
+        self, photos: PhotoTimes, logs: Sequence[LogStreams], candidates: Sequence[ClockCandidate], prior: ClockPrior
+    ) -> None:
+        for streams in logs:
+            alone = choose_clock([one for one in candidates if one.streams is streams])
+            why = "another log fits better" if alone and alone.is_clear else str(OpenClock.of(photos, alone, prior))
+            self.refusals.setdefault(streams.log.name, why)
+
+    def _ask_for_steps(self, photos: PhotoTimes, choice: ClockChoice | None) -> None:
+        """Unless they could neither overturn the choice nor improve its offset."""
+        if self.steps is None or choice is None:
+            return
+        match = choice.best.match
+        is_measured = match.evidence >= ClockEvidence.POSITIONS or match.offset_sigma_s < _EXACT_S
+        if not (is_measured and min(choice.lead, choice.lead_over_none) > MARGIN + MOST_AGAINST_SWAY):
+            self.unmeasured += [pair for pair in list_pairs(photos) if pair not in self.steps]
+
+    def _refuse(self, clock: str, photos: PhotoTimes, left_open: OpenClock) -> None:
+        """Raises an error, unless steps may still decide, or the photos can do without these logs."""
+        first = photos.records[0]
+        is_spare = all(one.log.repeats_tags for one in self.logs) and all(one.position for one in photos.records)
+        # Frames of a video have their subtitles. Without them, other videos may work.
+        has_own = (photos.from_log and not photos.from_video_date) or all(one.placed_by_log for one in photos.records)
+        is_joined = (first.make, first.model) in {(one.make, one.model) for one in self.records if one.placed_by_log}
+        if self.unmeasured or is_spare or has_own or is_joined:
+            return
+        if self.steps is None:
+            left_open = replace(left_open, remedy=f"a run may decide by the photos. If not, {left_open.remedy}")
+        raise left_open.to_error(clock, photos, self.logs)
+
+    def _drop_tags(self, names: Sequence[str]) -> None:
+        """Removes the positions that the chosen log refutes, if it has one for them."""
+        for name in names:
+            if self.as_read[name].position and any(one.log and one.place for one in self.offers[name]):
+                self.as_read[name] = drop_position(self.as_read[name], _WRONG_TAG)
 
     def _list_timed_logs(self, group: Sequence[PhotoRecord]) -> list[LogStreams]:
         """Those in which the images of one clock may be found by their times."""
@@ -265,32 +275,6 @@ class GeoreferencedPhotos:
         numbers = {self.stamps[name].log_index for name in (self.stamps if is_whole else [group[0].location])}
         return [one for one in logs if all(one.log.name != self.logs[number].log.name for number in numbers)]
 
-    def _find_candidates(
-        self, photos: PhotoTimes, logs: Sequence[LogStreams], stated_s: float | None, known_s: float | None
-    ) -> tuple[list[ClockCandidate], list[str]]:
-        """All ways in which the photos fit the logs, and why each other log does not fit."""
-        candidates = []
-        refused = []
-        for streams in logs:
-            by_counter_s = predict_offset(photos, streams, self._counted)
-            found = find_clock_matches(photos, streams, stated_s, known_s if by_counter_s is None else by_counter_s)
-            if isinstance(found, str):
-                refused.append(f"{streams.log.name}: {found}")
-                self.refusals.setdefault(streams.log.name, found)
-            else:
-                candidates += [ClockCandidate(streams, match) for match in found]
-        if known_s is None:
-            refused += [f"{one.log_name}: it fits only a few photos" for one in candidates if _may_be_chance(one)]
-            candidates = [one for one in candidates if not _may_be_chance(one)]
-        if candidates or stated_s is not None or known_s is not None:
-            return candidates, refused
-        guesses = [
-            ClockCandidate(streams, self._correct_clock(photos, streams, match))
-            for streams in logs
-            for match in guess_time_zones(photos, streams)
-        ]
-        return select_tested(guesses), refused
-
     def _assign_around_step(self, clock: str, photos: PhotoTimes, cut: int) -> None:
         """The photos before and after a clock was set have an offset each."""
         before, after = photos.records[cut - 1 : cut + 1]
@@ -301,84 +285,24 @@ class GeoreferencedPhotos:
             records = [self.by_location[record.location] for record in side]
             self.assign_by_clock(f"{clock} ({side[0].frame_id} to {side[-1].frame_id})", records)
 
-    def _choose_clock(
-        self,
-        photos: PhotoTimes,
-        candidates: Sequence[ClockCandidate],
-        logs: Sequence[LogStreams],
-        expected: tuple[float, float] | None,
-    ) -> ClockChoice:
-        if not candidates:
-            return ClockChoice(())
-        choice = choose_clock(photos, candidates, logs, expected)
-        if not choice.has_rivals or self.matches is None or (pairs := self._find_matches(photos)) is None:
-            return choice
-
-        def measure(_: PhotoTimes, rivals: Sequence[ClockCandidate]) -> Floats:
-            return np.array([measure_pair_errors(pairs, rival.streams, rival.match) for rival in rivals])
-
-        return choose_clock(photos, candidates, logs, expected, measure)
-
-    def _test_offset(self, photos: PhotoTimes, one: ClockCandidate, stated_s: float | None) -> ClockCandidate:
-        """The content of the photos corrects an offset that neither events nor positions confirm."""
-        match = one.match
-        if match.evidence is ClockEvidence.POSITIONS and not photos.from_log and hides_clock_error(one.streams, match):
-            return replace(one, match=replace(match, hidden_s=TAG_AGE_S))
-        if match.anchors or photos.from_log or not (stated_s is None or is_rough(photos, stated_s)):
-            return one
-        streams = select_gimbal(one.streams, None)[0]
-        corrected = self._correct_clock(photos, streams, match)
-        if stated_s is None or is_time_zone(photos, stated_s):
-            return replace(one, match=corrected)
-        if not corrected.anchors and hides_clock_error(streams, match):
-            return replace(one, match=replace(match, hidden_s=_ROUGH_SIGMA_S))
-        return one if abs(corrected.offset_s - match.offset_s) <= _RIGHT_OFFSET_S else replace(one, match=corrected)
-
-    def _describe_guess(self, one: ClockCandidate) -> str:
-        """Why the time zone alone must not place the photos; or empty."""
-        if not one.match.is_guess or not hides_clock_error(one.streams, one.match):
-            return ""
-        untried = (
-            "" if self.matches is not None else "; a run also compares the content of the photos, which may decide"
-        )
-        return (
-            f"{one.log_name}: nothing shows the seconds of the camera's clock, and the flight goes one way, so each "
-            f"second would shift the map. Photograph a clock that shows UTC, and give the difference with decimals as "
-            f"ingest.clock_offset_s; it is near {one.match.offset_s:.1f}{untried}"
-        )
-
-    def _correct_clock(self, photos: PhotoTimes, streams: LogStreams, match: ClockMatch) -> ClockMatch:
-        if self.matches is None or not can_test_clock(streams, match):
-            return match
-        return refine_clock_offset(self._find_matches(photos) or (), streams, match)
-
-    def _find_matches(self, photos: PhotoTimes) -> Sequence[PairRays] | None:
-        pairs = (self.matches or {}).get(list_locations(photos))
-        if pairs is None:
-            self.unmatched.append(photos)
-        return pairs
-
     def _assign_flight(
-        self, clock: str, photos: PhotoTimes, chosen: Sequence[ClockCandidate], doubts: Sequence[str]
+        self, clock: str, photos: PhotoTimes, chosen: Sequence[ClockCandidate], doubt: str
     ) -> list[PhotoRecord]:
         """Takes the offers of each log of one flight; returns the photos that none of them covers."""
         names = [record.location for record in photos.records]
         covered = set[str]()
         for one in chosen:
-            streams, match = one.streams, one.match
+            streams, match = one.streams, replace(one.match, note=doubt)
             if not one.covers.any() and one is not chosen[0]:
                 continue
-            streams, doubt = select_gimbal(streams, match.events if np.any(match.event >= 0) else None)
-            if doubt:
-                self.notes[doubt] = None
+            streams, of_gimbal = select_gimbal(streams, match.events if np.any(match.event >= 0) else None)
+            if of_gimbal:
+                self.notes[of_gimbal] = None
             if len(self.logs) > 1 + photos.from_log:
                 match = replace(match, method=f"{PurePosixPath(streams.log.name).name}: {match.method}")
             self.clocks.append(_clock_row(clock, streams, match))
-            used = ClockCandidate(streams, match)
-            if all_doubts := [*(doubts if one is chosen[0] else ()), *filter(None, [match.note])]:
-                self.notes[describe_clock(clock, photos, used, all_doubts)] = None
-            elif one is chosen[0] and (sentence := describe_clock(clock, photos, used)):
-                self.sound_clocks[sentence] = None
+            if one is chosen[0] and (sentence := describe_clock(clock, photos, ClockCandidate(streams, match))):
+                (self.notes if doubt else self.sound_clocks)[sentence] = None
             if match.events is not None and not photos.from_log and one is chosen[0]:
                 for kind, texts in zip(("photos", "triggers"), find_unmatched_exposures(photos, match), strict=True):
                     self.unmatched_exposures[kind] += texts
@@ -437,12 +361,12 @@ def georeference(
     clock_offset_s: float | None = None,
     marks: Mapping[str, ExposureMark] | None = None,
     positions_of: PositionsOf = "auto",
-    matches: PhotoMatches | None = None,
+    steps: Steps | None = None,
     sortie_rule: SortieRule = "auto",
 ) -> GeoreferencedPhotos:
     """Gives each photo the best time and pose of its tags, its mark and the logs; or the reason why it has none.
 
-    With `matches`, the content of the photos decides doubtful times. The result names the photos that these lack.
+    With `steps`, the motion of the photos counts too. The result names the pairs that these lack.
     """
     records = drop_positions_without_fix(records)
     if any(streams.track and not streams.has_image_names for streams in logs):
@@ -460,7 +384,7 @@ def georeference(
         clock_offset_s,
         marks=marks or {},
         positions_of=positions_of,
-        matches=matches,
+        steps=steps,
     )
     for number, streams in enumerate(logs):
         if streams.track is not None:
@@ -487,39 +411,6 @@ def _doubt_place(placed: PhotoRecord, as_read: PhotoRecord) -> PhotoRecord:
     return replace(placed, notes=(*placed.notes, _FAR_TAG))
 
 
-def list_locations(photos: PhotoTimes) -> tuple[str, ...]:
-    """Their key in `PhotoMatches`."""
-    return tuple(record.location for record in photos.records)
-
-
-def _find_cut(photos: PhotoTimes, logs: Sequence[LogStreams], best: ClockCandidate | None) -> int | None:
-    """The first photo after the clock was set, if it was."""
-    if best is None or best.match.evidence < ClockEvidence.EVENTS:
-        return find_clock_step(photos, logs, None)
-    return find_clock_step(photos, [best.streams], best.match) or find_clock_restart(photos, logs, best)
-
-
-def _may_be_chance(one: ClockCandidate) -> bool:
-    """A few test shots on the ground fit some photos of any flight."""
-    is_weak = one.match.evidence is ClockEvidence.EVENTS and one.match.anchors < FEWEST_FOR_NEW_CLOCK
-    return is_weak and bool(np.mean(one.covers) < _FEW_PHOTOS)
-
-
-def _drop_other_clocks(known: ClockCandidate | None, candidates: Sequence[ClockCandidate]) -> list[ClockCandidate]:
-    """Leaves out offsets that differ from that of another flight, unless many photos show that the clock was set."""
-    same = [one for one in candidates if _keeps_clock(known, one)]
-    if any(one.match.anchors for one in same):
-        return same
-    return [one for one in candidates if one in same or one.match.anchors >= FEWEST_FOR_NEW_CLOCK]
-
-
-def _keeps_clock(known: ClockCandidate | None, found: ClockCandidate) -> bool:
-    """Whether the camera's clock has the same offset to UTC as in another flight, as far as that is known."""
-    if known is None or found.streams.clock is None:
-        return True
-    return abs(found.match.offset_s - known.match.offset_s) < _SAME_CLOCK_S
-
-
 def _clock_row(clock: str, streams: LogStreams, match: ClockMatch) -> dict[str, Any]:
     against = "UTC" if streams.clock is not None else "the log's boot"
     return {
@@ -533,25 +424,3 @@ def _clock_row(clock: str, streams: LogStreams, match: ClockMatch) -> dict[str, 
         "anchors": match.anchors,
         "problem": match.note,
     }
-
-
-def _clock_mismatch_error(
-    clock: str, group: Sequence[PhotoRecord], logs: Sequence[LogStreams], refused: Sequence[str]
-) -> MissingInformationError:
-    photos = photo_times(group)
-    zone = photos.records[0].time_source if photos.is_utc else "EXIF, no time zone"
-    found = [f"{len(group)} {clock}, {format_time_span(*photos.time_ns[[0, -1]].tolist())} ({zone})"]
-    for streams in logs:
-        if streams.track is not None:
-            first_ns, last_ns = streams.utc_from_log(streams.track.time_ns[[0, -1]]).tolist()
-            span = f"{format_time_span(first_ns, last_ns)} ({streams.log.time_base.source or 'UTC'})"
-            if streams.clock is None:
-                span = f"{(last_ns - first_ns) / 1e9:.1f} s on a clock without UTC"
-            found.append("; ".join([f"{streams.log.name}, {span}", *streams.log.possible_losses]))
-    return MissingInformationError(
-        "E-CLOCK-02",
-        "the photo times cannot be matched to the log",
-        found="; ".join(found),
-        expected="camera events in the log, positions in the photos, or the offset to UTC in ingest.clock_offset_s",
-        hint="; ".join(refused),
-    )

@@ -23,7 +23,7 @@ def drop_stale_positions(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
             by_tag[record.model, record.position].append(row)
     out = list(records)
     for row in (row for rows in by_tag.values() if len(rows) >= _FEWEST_PHOTOS for row in rows):
-        out[row] = _drop_position(records[row], _STALE)
+        out[row] = drop_position(records[row], _STALE)
     return out
 
 
@@ -41,7 +41,7 @@ def drop_first_fix(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
         old = {position for position in firsts if counts[position] >= _FEWEST_PHOTOS}
         if len(counts) > _FEWEST_PHOTOS:
             stale.update(photo.location for photo in photos if photo.position in old)
-    return [_drop_position(one, _STALE) if one.location in stale else one for one in records]
+    return [drop_position(one, _STALE) if one.location in stale else one for one in records]
 
 
 def drop_positions_without_fix(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
@@ -49,10 +49,11 @@ def drop_positions_without_fix(records: Sequence[PhotoRecord]) -> list[PhotoReco
     places = [one.position and (one.position.latitude_deg, one.position.longitude_deg) for one in records]
     counts = Counter(place for place, one in zip(places, records, strict=True) if not one.image_problem)
     return [
-        _drop_position(one, _NO_FIX) if one.position and one.position.is_doubted and counts[place] > 1 else one
+        drop_position(one, _NO_FIX) if one.position and one.position.is_doubted and counts[place] > 1 else one
         for place, one in zip(places, records, strict=True)
     ]
 
 
-def _drop_position(record: PhotoRecord, why: str) -> PhotoRecord:
+def drop_position(record: PhotoRecord, why: str) -> PhotoRecord:
+    """The photo without its tagged position, and with a note."""
     return replace(record.without_position(), pose_problem=why, notes=(*record.notes, why))

@@ -15,7 +15,7 @@ from epitransfer.pipeline.core.errors import MissingInformationError
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bytes, Floats, Ints
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.bag_images import write_bag_images
-from epitransfer.pipeline.ingest.georeferencing.camera_clock import format_time_span, no_overlap_hint
+from epitransfer.pipeline.ingest.georeferencing.camera_clock import format_time_span
 from epitransfer.pipeline.ingest.georeferencing.camera_pose import camera_poses
 from epitransfer.pipeline.ingest.georeferencing.log_sources import LogSource
 from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams
@@ -29,6 +29,7 @@ from epitransfer.pipeline.inputs.readers.bags.bag_sensor_data import (
 from epitransfer.pipeline.inputs.readers.bags.video_packets import PacketDecoder, find_codec
 from epitransfer.pipeline.inputs.readers.files import frame_ids
 from epitransfer.pipeline.inputs.readers.flight_log import NS_PER_S, FlightLog, ImageStream, Nanoseconds
+from epitransfer.pipeline.inputs.readers.gps_time import ZONE_STEP_S
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord, read_photo
 from epitransfer.pipeline.inputs.readers.photos.video import DecodedFrame, decode_frames
@@ -69,7 +70,8 @@ def extract_stream_images(
     prefixes = frame_ids([source.video or source.streams.log.location for _, source, _ in filmed])
     for (number, source, stream), prefix in zip(filmed, prefixes, strict=True):
         name = partial(_name_files, folder, prefix.replace("/", "_"), ".jpg" if source.video else ".png")
-        has_track = any(streams.track for streams in logs)
+        # Only its frames show where a video without subtitles or a flag lies in a log.
+        has_track = any(streams.track for streams in logs) and (source.recording or not source.video)
         centres_m = _locate_images(source.streams, stream, logs, clock_offset_s) if has_track else None
         if not source.video:
             files = _write_from_bag(source, stream, centres_m, spacing_m, name, depth_folder)
@@ -215,7 +217,7 @@ def _no_positions_error(own: LogStreams, others: Sequence[LogStreams], stream: I
             images = format_time_span(*images_ns[[0, -1]].tolist())
             found.append(f"images {images}, {streams.log.name} {format_time_span(first_ns, last_ns)}")
             if not np.any((images_ns >= first_ns) & (images_ns <= last_ns)):
-                hints.append(no_overlap_hint(images_ns, first_ns, last_ns, "images"))
+                hints.append(_suggest_zone(images_ns, first_ns, last_ns))
     return MissingInformationError(
         "E-BAG-21",
         "the positions of the images are unknown",
@@ -224,6 +226,17 @@ def _no_positions_error(own: LogStreams, others: Sequence[LogStreams], stream: I
         expected="poses or GNSS positions in the same file, an .SRT file beside a video, or a log with UTC times",
         hint="; ".join(hints),
     )
+
+
+def _suggest_zone(time_ns: Nanoseconds, first_ns: int, last_ns: int) -> str:
+    """The offset of the time zone that puts most images inside a log."""
+    zones_s = np.arange(-14 * 4, 14 * 4 + 1) * ZONE_STEP_S
+    at_ns = time_ns + zones_s[:, None] * NS_PER_S
+    inside = np.count_nonzero((at_ns >= first_ns) & (at_ns <= last_ns), axis=1)
+    if not inside.any():
+        return "no time zone puts the images into the log: is this the log of this flight?"
+    zone_s = zones_s[np.argmax(inside)]
+    return f"{inside.max()} of {len(time_ns)} images are inside the log with --set ingest.clock_offset_s={zone_s}"
 
 
 def _extract_shard(

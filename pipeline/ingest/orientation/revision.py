@@ -108,6 +108,12 @@ def revise_mount(model: OrientedFlight, lever_arm_m: tuple[float, ...]) -> Orien
     return _orient_again(warned, correct_boresights(model.log, boresights))
 
 
+def adopt_poses(model: OrientedFlight, log: LoggedFlight) -> OrientedFlight:
+    """Goes on with other logged poses of the same photos. The lenses stay as they were revised."""
+    frames = [replace(new, camera_id=old.camera_id) for new, old in zip(log.frames, model.log.frames, strict=True)]
+    return _orient_again(model, replace(log, frames=frames, lenses=model.log.lenses))
+
+
 def _adopt(model: OrientedFlight, changes: Sequence[LensChange]) -> OrientedFlight:
     model = replace(model, lens_changes=[*model.lens_changes, *changes])
     if all(change.finding is LensFinding.FOCAL_SIGMA for change in changes):

@@ -455,7 +455,7 @@ BAG_SUFFIXES = (".bag", ".db3", ".mcap")
 # First bytes of a ROS 1 bag, an MCAP file and the database of a ROS 2 bag, and the file that marks the folder of one.
 ROSBAG1_MAGIC, MCAP_MAGIC, SQLITE_MAGIC = b"#ROSBAG V", b"\x89MCAP0\r\n", b"SQLite format 3\x00"
 BAG_METADATA = "metadata.yaml"
-VIDEO_SUFFIXES = (".mp4", ".mov")
+VIDEO_SUFFIXES = (".mp4", ".mov", ".m4v", ".mkv", ".webm", ".avi", ".mts", ".m2ts", ".ts", ".mpg", ".flv", ".wmv")
 TILE_SUFFIXES = (".las", ".laz")
 RASTER_SUFFIXES = (".tif", ".tiff", ".asc", ".xyz", ".img", ".dem", ".bil", ".flt", ".hgt", ".dt2", ".grd", ".sdat")
 DEPTH_IMAGE_SUFFIXES = (".png", ".tif", ".tiff")

@@ -53,9 +53,11 @@ class _Flagged:
         return f"{self.last_s - self.first_s:.0f} s from {self.first_s:.0f} s of {self.log.name}{date}"
 
 
-def find_logged_video(files: Sequence[VideoFile], logs: Sequence[FlightLog]) -> VideoRecording:
-    """The recording that begins with the first file. The drone may have split it into some of the next ones."""
+def find_logged_video(files: Sequence[VideoFile], logs: Sequence[FlightLog]) -> VideoRecording | None:
+    """The recording that begins with the first file, and may go on in the next ones; None if no log has such a flag."""
     flagged = [_Flagged(log, a / NS_PER_S, b / NS_PER_S) for log in logs for a, b in log.recordings]
+    if not flagged:
+        return None
     found: list[tuple[tuple[bool, bool, int], _Flagged, VideoRecording]] = []
     for one in flagged:
         for count in range(1, len(files) + 1):

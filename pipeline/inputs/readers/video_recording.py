@@ -203,12 +203,15 @@ def _agree(beside: Subtitles, inside: Subtitles) -> bool:
 
 def join_videos(
     found: Sequence[tuple[VideoFile, Subtitles | None]],
-    find_in_logs: Callable[[Sequence[VideoFile]], VideoRecording] | None = None,
+    find_in_logs: Callable[[Sequence[VideoFile]], VideoRecording | None] | None = None,
 ) -> list[VideoRecording]:
-    """Joins files in order of name: one without subtitles continues the one before, if those go on long enough."""
+    """Joins files in order of name: one without subtitles continues the one before, if those go on long enough.
+
+    A file for which `find_in_logs` finds none is left out.
+    """
     recordings: list[VideoRecording] = []
     for number, (file, subtitles) in enumerate(found):
-        if number < sum(len(one.files) for one in recordings):
+        if recordings and any(file is one for one in recordings[-1].files):
             continue
         if subtitles is not None:
             recordings.append(VideoRecording((file,), subtitles))
@@ -216,14 +219,15 @@ def join_videos(
         last = recordings[-1] if recordings else None
         if last is None or not _continues(last, file):
             if find_in_logs:
-                recordings.append(find_in_logs([one for one, _ in takewhile(lambda one: not one[1], found[number:])]))
+                bare = [one for one, _ in takewhile(lambda one: not one[1], found[number:])]
+                recordings += filter(None, [find_in_logs(bare)])
                 continue
             raise MissingInformationError(
                 "E-VIDEO-10", "the positions of the video's frames are unknown", where=file.location,
                 found=f"no .SRT file in the same folder, and no subtitles with positions in the video{file.track_note}",
                 expected="the drone's .SRT file with the same name as the video",
                 hint="copy the .SRT file from the card too, and all parts of a video that the drone has split; if "
-                "there is none, add DJI's log of the flight: --logs FILE",
+                "there is none, add the log of the flight: --logs FILE",
             )  # fmt: skip
         recordings[-1] = replace(last, files=(*last.files, file))
     return recordings

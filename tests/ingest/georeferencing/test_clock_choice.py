@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,13 +11,10 @@ from PIL import Image
 
 from epitransfer.pipeline.core.errors import MissingInformationError
 from epitransfer.pipeline.core.geometry.arrays import Floats
-from epitransfer.pipeline.core.workers.work import Work
-from epitransfer.pipeline.ingest.georeferencing.camera_clock import find_clock_matches, photo_times
-from epitransfer.pipeline.ingest.georeferencing.ingest import read_all_lenses
+from epitransfer.pipeline.ingest.georeferencing.camera_clock import photo_times
+from epitransfer.pipeline.ingest.georeferencing.event_matches import match_same_clock
 from epitransfer.pipeline.ingest.georeferencing.log_streams import select_streams
-from epitransfer.pipeline.ingest.georeferencing.photo_poses import GeoreferencedPhotos, georeference, list_locations
-from epitransfer.pipeline.ingest.orientation.options import ALL_RULES
-from epitransfer.pipeline.ingest.orientation.timing.clock import match_successive_photos
+from epitransfer.pipeline.ingest.georeferencing.photo_poses import GeoreferencedPhotos
 from epitransfer.pipeline.inputs.readers.flight_log import (
     AttitudeStream,
     ExposureStream,
@@ -27,8 +23,6 @@ from epitransfer.pipeline.inputs.readers.flight_log import (
     TimeBase,
 )
 from epitransfer.pipeline.inputs.readers.interpolation import find_brackets
-from epitransfer.pipeline.inputs.readers.log_formats import read_log
-from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import read_calibration
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import PhotoPosition
 from epitransfer.pipeline.inputs.readers.photos.photo_records import UNIX_NAME, read_photo
 from tests.support.scenes.logged_strip import (
@@ -90,10 +84,11 @@ class TestTwoBatteries:
     @pytest.mark.slow
     def test_equal_logs_are_both_named_and_the_hint_works(self) -> None:
         records, logs = photos(shots() + APART_S, 37.0), (battery(0, shots()), battery(1, shots()))
-        with pytest.raises(MissingInformationError, match=r"two logs: 0\.BIN .* or 1\.BIN") as error:
+        with pytest.raises(MissingInformationError, match="several logs fit equally well") as error:
             placed(records, *logs)
-        (offsets,) = re.findall(r"clock_offset_s=(\S+) or ([-.\d]+)", error.value.hint)
-        for number, offset_s in enumerate(offsets):
+        assert "they fit 1.BIN at +37.00 s, or 0.BIN at -1463.00 s" in error.value.found
+        assert "--set" not in error.value.hint
+        for number, offset_s in enumerate((-1463.1, 37.1)):
             assert_at(placed(records, *logs, clock_offset_s=float(offset_s)), true_m(shots(), number))
 
     def test_the_time_zone_of_the_photos_decides(self) -> None:
@@ -108,8 +103,7 @@ class TestTwoBatteries:
         ]
         found = placed(records, battery(0, shots()), battery(1, shots()))
         assert_at(found, true_m(shots(), 1))
-        assert "0.BIN also fits, though less well than 1.BIN: give only the log of this flight" in " ".join(found.notes)
-        assert not placed(records, battery(1, shots())).notes
+        assert not found.notes
 
     def test_a_card_with_both_flights_has_one_clock(self) -> None:
         # With a lost photo, each log alone fits the photos of the second flight better.
@@ -127,36 +121,9 @@ class TestTwoBatteries:
         first = scattered(1, 0.5)
         records = photos(np.append(first, shots(12) + APART_S), 37.0)
         found = placed(records, battery(0, first), battery(2, shots(12)))
-        assert "2.BIN disagrees with 0.BIN" in " ".join(found.notes)
+        assert [record.placed_by_log for record in found.records] == [True] * 20 + [False] * 12
+        assert "2.BIN may be of another flight" in found.records[-1].problem
         assert not placed(records, battery(0, first)).notes
-
-
-@pytest.mark.slow
-def test_the_matches_of_the_photos_choose_between_equal_logs(small_flight: Path, tmp_path: Path) -> None:
-    work, right = Work(scratch=tmp_path), read_log(str(small_flight / "logs" / "flight.BIN"))
-    files = sorted(map(str, (small_flight / "bare").iterdir()))
-    records = read_all_lenses(work, files, read_calibration(str(small_flight / "camera.yaml")))
-    # The same triggers in an earlier flight, in another direction.
-    turned = [
-        replace(
-            p,
-            latitude_deg=47.0 + p.longitude_deg - p.longitude_deg[0],
-            longitude_deg=8.0 - p.latitude_deg + p.latitude_deg[0],
-        )
-        for p in right.positions
-    ]
-    earlier = replace(right.time_base, anchor_utc_ns=right.time_base.anchor_utc_ns - 1500 * NS)
-    logs = [
-        select_streams(replace(right, location="other.BIN", positions=tuple(turned), time_base=earlier)),
-        select_streams(right),
-    ]
-    with pytest.raises(MissingInformationError, match="two logs"):
-        georeference(records, logs, {})
-    (photos,) = georeference(records, logs, {}, matches={}).unmatched
-    placed = georeference(
-        records, logs, {}, matches={list_locations(photos): match_successive_photos(work, photos, ALL_RULES)}
-    )
-    assert (placed.used, placed.unmatched) == ({right.location}, [])
 
 
 class TestOneFlight:
@@ -219,7 +186,11 @@ class TestPosesAtThePhotos:
     @pytest.mark.parametrize("phase_s", [0.0, 0.3, 0.95])
     def test_some_photos_of_a_regular_table(self, phase_s: float) -> None:
         time_s = 4.0 * np.arange(25) + phase_s
-        found = placed(photos(np.floor(time_s[5:15]), time_source="exif+offset"), table(time_s))
+        records = photos(np.floor(time_s[5:15]), time_source="exif+offset")
+        # A clock that was set by hand may be 4 s off.
+        with pytest.raises(MissingInformationError, match="several offsets fit"):
+            placed(records, table(time_s))
+        found = placed(records, table(time_s), clock_offset_s=0.1)
         assert_at(found, true_m(time_s[5:15]))
 
     def test_rows_are_found_by_a_wrong_clock_with_whole_seconds(self) -> None:
@@ -228,8 +199,7 @@ class TestPosesAtThePhotos:
     @pytest.mark.parametrize(("source", "digits"), [("exif+offset", 1), (UNIX_NAME, 0)])
     def test_a_coarse_clock_meets_a_regular_track_by_chance(self, source: str, digits: int) -> None:
         times = photo_times(photos(shots().round(digits), time_source=source))
-        (match,) = find_clock_matches(times, select_streams(table(np.arange(1000) / 10.0)), None)
-        assert match.offset_sigma_s > 1.0
+        assert match_same_clock(times, select_streams(table(np.arange(1000) / 10.0)), None) is None
 
     def test_only_a_rounded_time_is_beside_its_sample(self) -> None:
         track = select_streams(table(self.TIMES_S)).track

@@ -10,14 +10,13 @@ import numpy as np
 import pytest
 
 from epitransfer.pipeline.core.errors import MissingInformationError
-from epitransfer.pipeline.ingest.georeferencing.log_streams import select_streams
-from epitransfer.pipeline.ingest.georeferencing.photo_poses import GeoreferencedPhotos, georeference
+from epitransfer.pipeline.ingest.georeferencing.photo_poses import GeoreferencedPhotos
 from epitransfer.pipeline.inputs.readers.flight_log import ExposureStream
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import PhotoPosition
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
 from tests.support.flights import epitransfer
 from tests.support.real_data import optional
-from tests.support.scenes.logged_strip import DOWN, HOME, SPEED_M_S, along, enu, log, ns, photos, placed, shots
+from tests.support.scenes.logged_strip import HOME, SPEED_M_S, along, enu, log, ns, photos, placed, shots
 
 TRIGGERS = ExposureStream("CAM", ns(shots()), np.arange(20), feedback=False, sigma_s=0.05)
 CLOCK = "the clock of the camera A B is"
@@ -79,32 +78,13 @@ def test_an_unchecked_clock_asks_for_its_offset_which_corrects_the_positions() -
     # Whole seconds may be 12 s off, and a straight strip does not show that.
     found = placed(records, source, clock_offset_s=5.0)
     assert 3.0 * found.records[0].timing.position_m[1] == pytest.approx(12.0 * SPEED_M_S, rel=0.02)
-    assert re.search(r"5\.0 s slow, .*: compare ingest\.clock_offset_s with a photo of a clock", warning(found))
+    assert re.search(r"5\.0 s slow, .*: photograph a clock that shows UTC", warning(found))
 
 
 def test_events_that_do_not_fit_cast_doubt_on_the_log() -> None:
     others = ExposureStream("CAM", ns([1.0, 2.3, 7.7, 9.1]), np.arange(4), feedback=True, sigma_s=0.001)
     text = warning(placed(photos(shots(), 37.0), log(exposures=(others,)), clock_offset_s=37.0))
     assert "the camera events in the log do not confirm that: check that the log is that of this flight" in text
-
-
-def test_a_close_choice_names_the_setting_that_settles_it(monkeypatch) -> None:
-    # Regular triggers, of which the last left no photo: only the matches tell the two offsets apart.
-    time_s = 20.123 + 2.0 * np.arange(20)
-    records, source = photos(time_s[:-1], 37.0), log(exposures=(replace(TRIGGERS, time_ns=ns(time_s)),))
-
-    def measure_pair_errors(_pairs, _streams, match):
-        return np.full(18, 0.1 * abs(match.offset_s - 37.0))
-
-    monkeypatch.setattr(
-        "epitransfer.pipeline.ingest.georeferencing.photo_poses.measure_pair_errors", measure_pair_errors
-    )
-    matches = {tuple(record.location for record in records): []}
-    text = warning(georeference(records, [select_streams(source, mount=DOWN)], {}, matches=matches))
-    assert "37.0 s slow, but an offset of +39.0 s also fits, though less well" in text
-    (first,) = re.findall(r"--set ingest\.clock_offset_s=(\S+) or", text)
-    assert float(first) == pytest.approx(37.0)
-    assert not placed(records, source, clock_offset_s=float(first)).notes
 
 
 @pytest.mark.real

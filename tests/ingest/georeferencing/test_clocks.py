@@ -1,7 +1,8 @@
-"""Clocks: GPS time, fits to anchors, photos and triggers by their intervals, photos on a track by their places."""
+"""Clocks: GPS time, fits to anchors, photos and triggers by their intervals."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import numpy as np
@@ -10,10 +11,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from epitransfer.pipeline.core.geometry.arrays import Floats
+from epitransfer.pipeline.ingest.georeferencing.camera_clock import photo_times
+from epitransfer.pipeline.ingest.georeferencing.clock_scores import MARGIN
+from epitransfer.pipeline.ingest.georeferencing.event_matches import match_events
 from epitransfer.pipeline.ingest.georeferencing.exposure_alignment import align_photos_to_events
-from epitransfer.pipeline.ingest.georeferencing.log_streams import fit_clock
-from epitransfer.pipeline.ingest.georeferencing.track_offset import TrackOffset, fit_offset_to_track
+from epitransfer.pipeline.ingest.georeferencing.log_streams import fit_clock, select_streams
+from epitransfer.pipeline.inputs.readers.flight_log import ExposureStream
 from epitransfer.pipeline.inputs.readers.gps_time import GPS_EPOCH, leap_seconds, utc_from_gps, utc_ns_from_gps
+from tests.support.scenes import logged_strip
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -69,6 +74,17 @@ def flown(count: int, *, gap_s: float = 40.0, jitter_s: float = 0.0, seed: int =
     return time_s
 
 
+def align(photo_s, event_s, tick_s):
+    """The alignments that the events alone leave open, best first."""
+    records = logged_strip.photos(photo_s)
+    times = replace(photo_times(records), tick_s=tick_s)
+    events = ExposureStream("CAM", logged_strip.ns(event_s), np.arange(len(event_s)), feedback=True, sigma_s=0.001)
+    track = logged_strip.positions(event_s[-1] - event_s[0] + 200.0, hz=1.0)
+    track = replace(track, time_ns=track.time_ns + events.time_ns[0] - 100 * logged_strip.NS)
+    found = match_events(times, select_streams(logged_strip.log(positions=(track,), exposures=(events,))))
+    return [one for one in found if one.event_odds > found[0].event_odds - MARGIN]
+
+
 def shown(time_s: Floats, offset_s: float, tick_s: float, drift: float = 0.0) -> Floats:
     """What a camera's clock says."""
     return np.floor((time_s * (1.0 + drift) - offset_s) / tick_s + 1e-6) * tick_s
@@ -82,33 +98,25 @@ class TestIntervals:
         time_s = flown(24)
         events = np.sort(np.concatenate([time_s, [-3.3, 36.7]])) + 1000.0
         kept = np.array([k for k in range(24) if k not in lost])
-        found = align_photos_to_events(shown(time_s[kept], 37.0, tick_s), events, tick_s)
-        assert found is not None
-        assert found.rival is None
+        (found,) = align(shown(time_s[kept], 37.0, tick_s), events, tick_s)
         assert events[found.event].tolist() == (time_s[kept] + 1000.0).tolist()
         assert found.offset_s == pytest.approx(1037.0, abs=0.51 * tick_s)
 
     def test_a_rhythm_without_a_mark_does_not_decide(self) -> None:
         # One photo lost at either end of a perfectly regular strip: nobody can tell at which.
         events = 2.0 * np.arange(24) + 1000.0
-        found = align_photos_to_events(shown(2.0 * np.arange(23), 37.0, 0.001), events, 0.001)
-        assert found is not None
-        assert found.rival is not None
-        assert abs(found.offset_s - found.rival.offset_s) == pytest.approx(2.0, abs=0.01)
+        found, rival = align(shown(2.0 * np.arange(23), 37.0, 0.001), events, 0.001)
+        assert abs(found.offset_s - rival.offset_s) == pytest.approx(2.0, abs=0.01)
 
-    def test_a_prior_decides_what_intervals_do_not(self) -> None:
-        events = 2.0 * np.arange(24) + 1000.0
-        found = align_photos_to_events(shown(2.0 * np.arange(23), 37.0, 0.001), events, 0.001, prior=(1037.2, 0.3))
-        assert found is not None
-        assert found.rival is None
-        assert found.offset_s == pytest.approx(1037.0, abs=0.01)
+    def test_an_offset_among_hundreds_is_proposed_if_it_is_preferred(self) -> None:
+        events, photos = 2.0 * np.arange(640), shown(2.0 * np.arange(20), 0.0, 0.001)
+        found = align_photos_to_events(photos, events, 0.001, [700.4])
+        assert {698.0, 700.0, 702.0} <= {round(one.offset_s, 1) for one in found}
 
     def test_bursts_within_one_tick_keep_their_order(self) -> None:
         starts = np.array([0.0, 7.3, 15.1, 31.9, 40.4, 61.2])
         time_s = np.concatenate([start + 0.3 * np.arange(3) for start in starts])
-        found = align_photos_to_events(shown(time_s, -12.4, 1.0), time_s + 50.0, 1.0)
-        assert found is not None
-        assert found.rival is None
+        (found,) = align(shown(time_s, -12.4, 1.0), time_s + 50.0, 1.0)
         assert found.event.tolist() == list(range(18))
 
     @pytest.mark.slow
@@ -116,26 +124,23 @@ class TestIntervals:
     def test_drift_over_a_long_flight(self, tick_s: float) -> None:
         rng = np.random.default_rng(5)
         time_s = np.cumsum(rng.uniform(1.5, 3.0, 500))
-        found = align_photos_to_events(shown(time_s, 3.0, tick_s, drift=6e-5), time_s, tick_s)
-        assert found is not None
+        found = align_photos_to_events(shown(time_s, 3.0, tick_s, drift=6e-5), time_s, tick_s)[0]
         assert found.event.tolist() == list(range(500))
         assert found.drift == pytest.approx(-6e-5, abs=2e-5)
 
     def test_events_of_another_flight_are_not_taken(self) -> None:
         rng = np.random.default_rng(6)
         photos, events = np.cumsum(rng.uniform(1.5, 9.0, 40)), np.cumsum(rng.uniform(1.5, 9.0, 40)) + 500.0
-        found = align_photos_to_events(shown(photos, 0.0, 0.001), events, 0.001)
-        # Chance brings some together; never nearly all, and never without rivals of the same kind.
-        assert found is None or found.rival is not None or found.matched < 20
+        assert not align(shown(photos, 0.0, 0.001), events, 0.001)
 
     def test_too_few_to_have_intervals(self) -> None:
-        assert align_photos_to_events(np.array([0.0, 2.0]), np.array([0.0, 2.0, 4.0]), 0.001) is None
+        assert align_photos_to_events(np.array([0.0, 2.0]), np.array([0.0, 2.0, 4.0]), 0.001) == []
 
     def test_a_photo_that_two_triggers_fit_is_told(self) -> None:
         time_s = flown(24)
         events = np.sort(np.append(time_s, time_s[9] + 0.4)) + 100.0
         photos = shown(time_s, 0.0, 1.0)
-        found = align_photos_to_events(photos, events, 1.0)
+        found = align_photos_to_events(photos, events, 1.0)[0]
         told = [k for k, others in enumerate(found.alternatives) if len(others)]
         assert told == [9]
 
@@ -151,9 +156,9 @@ class TestIntervals:
         rng = np.random.default_rng(seed)
         time_s = np.cumsum(rng.uniform(2.2, 9.0, count))
         kept = np.sort(rng.permutation(count)[: max(6, count * 4 // 5)])
-        found = align_photos_to_events(shown(time_s[kept], offset_s, tick_s), time_s, tick_s)
-        if found is not None and found.rival is None and found.matched == len(kept):
-            error_s = np.abs(time_s[found.event] - time_s[kept])
+        found = align(shown(time_s[kept], offset_s, tick_s), time_s, tick_s)
+        if len(found) == 1 and found[0].anchors == len(kept):
+            error_s = np.abs(time_s[found[0].event] - time_s[kept])
             # With whole seconds a lost photo's exposure can lie within the tick of its neighbour's; else never.
             assert error_s.max() < (2.3 if tick_s == 1.0 else 1e-9)
 
@@ -182,13 +187,13 @@ def wrong_in_silence(kind: str, tick_s: float, seed: int) -> tuple[int, int, int
     kept = np.flatnonzero(rng.random(count) >= rng.choice([0.0, 0.1, 0.2]))
     jitter_s = rng.normal(0.0, rng.uniform(0.001, 0.02), len(kept))
     photos = np.maximum.accumulate(shown(time_s[kept] + jitter_s, 37.0, tick_s, rng.uniform(-1e-4, 1e-4)))
-    found = align_photos_to_events(photos - photos[0], events[order] - events[order][0], tick_s)
-    if found is None or found.rival is not None:
+    found = align(photos - photos[0], events[order] - events[order][0], tick_s)
+    if len(found) != 1:
         return 0, 0, 1
-    event = found.event
+    event = found[0].event
     off_s = np.abs(events[order][event] - time_s[kept])
     wrong = (event >= 0) & (exposure[event] != kept) & (off_s > 0.013)
-    return len(kept), int(np.count_nonzero(wrong & [not len(others) for others in found.alternatives])), 0
+    return len(kept), int(np.count_nonzero(wrong & [not reason for reason in found[0].reason])), 0
 
 
 class TestSilentErrors:
@@ -207,8 +212,7 @@ class TestSilentErrors:
         time_s = 0.7 * np.arange(40) + 20.0 * (np.arange(40) >= 23)
         kept = np.delete(np.arange(40), 11)
         photos = shown(time_s[kept], 3.0, 1.0)
-        found = align_photos_to_events(photos, time_s, 1.0)
-        assert found is not None
+        found = align_photos_to_events(photos, time_s, 1.0)[0]
         for k, others in enumerate(found.alternatives):
             assert found.event[k] == kept[k] or kept[k] in others
         assert 1 <= sum(bool(len(others)) for others in found.alternatives) <= 8
@@ -217,66 +221,6 @@ class TestSilentErrors:
     def test_a_beat_among_hundreds(self) -> None:
         # Only where a perfectly regular flight begins and ends tells its offset: both are known, or they are not.
         time_s = 2.0 * np.arange(640)
-        whole = align_photos_to_events(shown(time_s, 0.0, 0.001), time_s + 500.0, 0.001)
-        assert whole is not None
-        assert whole.rival is None
+        (whole,) = align(shown(time_s, 0.0, 0.001), time_s + 500.0, 0.001)
         assert whole.offset_s == pytest.approx(500.0, abs=0.01)
-        assert align_photos_to_events(shown(time_s[20:-20], 0.0, 0.001), time_s + 500.0, 0.001).rival is not None
-
-
-class TestPlaces:
-    def track(self) -> tuple[Floats, Floats]:
-        time_s = np.arange(0.0, 300.0, 0.2)
-        return time_s, np.column_stack([5.0 * time_s, 80.0 * np.sin(time_s / 25.0)])
-
-    def test_photos_on_the_track(self) -> None:
-        rng = np.random.default_rng(4)
-        time_s, track_m = self.track()
-        at = np.linspace(40.0, 250.0, 30)
-        places = np.column_stack([np.interp(at, time_s, track_m[:, k]) for k in range(2)])
-        fit = fit_offset_to_track(at + 7200.4, places + rng.normal(0.0, 0.5, places.shape), time_s, track_m)
-        assert isinstance(fit, TrackOffset)
-        assert fit.offset_s == pytest.approx(-7200.4, abs=0.1)
-        assert 0.05 < fit.sigma_s < 0.3
-
-    def test_two_flights_over_the_same_field(self) -> None:
-        time_s, track_m = self.track()
-        at = np.linspace(40.0, 250.0, 12)
-        places = np.column_stack([np.interp(at, time_s, track_m[:, k]) for k in range(2)])
-        # The longer flight is not in the log; it went the other way round.
-        fit = fit_offset_to_track(
-            np.concatenate([at, 4000.0 + np.linspace(0.0, 200.0, 18)]),
-            np.concatenate([places, np.column_stack([np.linspace(1000.0, 300.0, 18), np.zeros(18)])]),
-            time_s,
-            track_m,
-        )
-        assert isinstance(fit, TrackOffset)
-        assert fit.offset_s == pytest.approx(0.0, abs=0.2)
-
-    @pytest.mark.costly
-    def test_a_flight_that_mostly_hovers(self) -> None:
-        rng = np.random.default_rng(5)
-        time_s = np.arange(0.0, 300.0, 0.2)
-        track_m = np.column_stack(
-            [np.interp(time_s, [0, 100, 110, 200, 225, 300], [0, 0, 40, 40, 140, 140]), 0 * time_s]
-        )
-        at = np.linspace(5.0, 290.0, 40)
-        places = np.column_stack([np.interp(at, time_s, track_m[:, k]) for k in range(2)])
-        errors, claims = [], []
-        for _ in range(20):
-            fit = fit_offset_to_track(at + 50.0, places + rng.normal(0.0, 0.7, places.shape), time_s, track_m)
-            assert isinstance(fit, TrackOffset)
-            errors.append(fit.offset_s + 50.0)
-            claims.append(fit.sigma_s)
-        # The claim holds a lag that these photos have not.
-        assert 0.3 < np.std(errors) / np.mean(claims) < 1.3
-
-    def test_photos_of_another_place(self) -> None:
-        time_s, track_m = self.track()
-        fit = fit_offset_to_track(np.linspace(0.0, 60.0, 9), np.full((9, 2), 5000.0), time_s, track_m)
-        assert "from the track" in str(fit)
-
-    def test_a_hover_tells_no_time(self) -> None:
-        time_s = np.arange(0.0, 300.0, 0.2)
-        fit = fit_offset_to_track(np.linspace(10.0, 60.0, 9), np.zeros((9, 2)), time_s, np.zeros((len(time_s), 2)))
-        assert "hardly moved" in str(fit)
+        assert len(align(shown(time_s[20:-20], 0.0, 0.001), time_s + 500.0, 0.001)) > 1

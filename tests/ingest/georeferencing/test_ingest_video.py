@@ -347,10 +347,12 @@ def test_a_flight_table_without_a_gimbal(video: Path, tmp_path: Path) -> None:
 # --- what stops ---
 
 
-def test_a_log_needs_the_time_of_the_subtitles(video: Path, tmp_path: Path) -> None:
+def test_a_video_without_subtitles_beside_one_with_them(video: Path, film: bytes, tmp_path: Path) -> None:
+    subtitles(video, rtk_cue, 1.0)
+    (other := video.with_name("DJI_0009.MP4")).write_bytes(film)
     with pytest.raises(MissingInformationError, match="E-VIDEO-10") as error:
-        ingest(tmp_path, videos=str(video), logs=str(airdata(tmp_path / "flight.csv")))
-    assert str(video) in error.value.where
+        ingest(tmp_path, videos=str(video.parent))
+    assert str(other) in error.value.where
     assert "copy the .SRT" in error.value.hint
 
 

@@ -84,9 +84,10 @@ class TestClock:
 
     def test_a_rhythm_without_a_mark_is_refused_with_both_offsets(self) -> None:
         events = ExposureStream("CAM", ns(20.123 + 2.0 * np.arange(20)), np.arange(20), feedback=True, sigma_s=0.001)
-        with pytest.raises(MissingInformationError, match=r"fit two offsets.*ingest\.clock_offset_s=") as error:
+        with pytest.raises(MissingInformationError, match=r"fit flight\.BIN at \+37\.00 s, \+39\.00 s") as error:
             placed(photos(20.123 + 2.0 * np.arange(19), 37.0), log(exposures=(events,)))
         assert error.value.code == "E-CLOCK-02"
+        assert "--set" not in error.value.hint
 
     def test_the_user_decides_what_the_rhythm_does_not(self) -> None:
         time_s = 20.123 + 2.0 * np.arange(19)
@@ -96,7 +97,7 @@ class TestClock:
 
     def test_a_statement_that_the_intervals_contradict_is_refused(self) -> None:
         for stated in (3637.0, 39.5, 50.0, -37.0, 900.0):
-            with pytest.raises(MissingInformationError, match=r"clock_offset_s is .* give \+37\.00 s"):
+            with pytest.raises(MissingInformationError, match=r"(?s)does not fit; .* at \+37\.00 s.*offset_s=auto"):
                 placed(photos(shots(), 37.0), log(), clock_offset_s=stated)
 
     @pytest.mark.parametrize(("true_s", "stated_s"), [(37.0, 37.0), (37.0, 45.0), (7237.0, 7200.0)])
@@ -125,8 +126,15 @@ class TestClock:
     def test_photos_of_another_place_are_not_moved_to_the_log(self) -> None:
         places = (PhotoPosition(48.0 + 1e-4 * k, 11.0, "exif position") for k in range(20))
         elsewhere = [replace(one, position=place) for one, place in zip(photos(shots(), 37.0), places, strict=True)]
-        with pytest.raises(MissingInformationError, match="km from the log's positions"):
+        with pytest.raises(MissingInformationError, match="the position tags are 250 km from it"):
             placed(elsewhere, log())
+
+    def test_wrong_tags_drop_out_if_events_and_the_user_agree(self) -> None:
+        places = (PhotoPosition(47.0 + 1e-4 * k, -36.0, "exif position") for k in range(20))
+        records = [replace(one, position=place) for one, place in zip(photos(shots(), 37.0), places, strict=True)]
+        found = placed(records, log(), clock_offset_s=37.2)
+        assert np.array([*map(enu, found.records)]) == pytest.approx(along(shots()), abs=1e-3)
+        assert "its position tag is far from the log that the photos fit" in found.records[0].notes[0]
 
     def test_events_that_fit_beat_a_tag_that_never_changes(self) -> None:
         found = placed(photos(shots(), 37.0, position=PhotoPosition(48.0, 11.0, "exif position")), log())
@@ -136,8 +144,8 @@ class TestClock:
     def test_times_that_do_not_overlap_name_the_offset_that_would(self) -> None:
         with pytest.raises(MissingInformationError) as error:
             placed(photos(shots(), 7200.0, time_source="exif+offset"), log(exposures=()))
-        assert "--set ingest.clock_offset_s=7200" in error.value.hint
-        assert "20 of 20 photos" in error.value.hint
+        assert "they fit flight.BIN at about +7200 s" in error.value.found
+        assert "--set" not in error.value.hint
 
     def test_a_log_that_knows_no_utc_is_met_by_its_events_alone(self) -> None:
         found = placed(photos(shots(), 123.4), log(utc=False))
@@ -168,7 +176,7 @@ class TestClock:
     def test_a_hint_that_would_not_help_is_not_given(self) -> None:
         # An offset to UTC cannot decide where the log knows no UTC.
         events = ExposureStream("CAM", ns(20.123 + 2.0 * np.arange(20)), np.arange(20), feedback=True, sigma_s=0.001)
-        with pytest.raises(MissingInformationError, match="fit two offsets") as error:
+        with pytest.raises(MissingInformationError, match="several offsets fit") as error:
             placed(photos(20.123 + 2.0 * np.arange(19), 37.0), log(exposures=(events,), utc=False))
         assert "clock_offset_s" not in error.value.hint
 

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from epitransfer.pipeline.core.errors import MissingInformationError
-from epitransfer.pipeline.ingest.georeferencing import camera_clock
+from epitransfer.pipeline.ingest.georeferencing import event_matches
 from epitransfer.pipeline.ingest.georeferencing.exposure_alignment import align_photos_to_events
 from epitransfer.pipeline.ingest.georeferencing.offer_checks import tabulate_offers
 from epitransfer.pipeline.ingest.georeferencing.photo_poses import georeference
@@ -25,7 +25,7 @@ def sources(tmp_path_factory):
 def _align_once(monkeypatch):
     """This pure function takes nearly all the time, and most combinations give it the same times."""
     align = cache(lambda packed: align_photos_to_events(*pickle.loads(packed)))  # noqa: S301 - our own
-    monkeypatch.setattr(camera_clock, "align_photos_to_events", lambda *arguments: align(pickle.dumps(arguments)))
+    monkeypatch.setattr(event_matches, "align_photos_to_events", lambda *arguments: align(pickle.dumps(arguments)))
 
 
 def size_m(values):

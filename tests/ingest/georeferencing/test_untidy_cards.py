@@ -150,7 +150,7 @@ def test_the_hints_lead_to_the_clock_of_a_calm_strip():
 def test_two_straight_climbs_at_one_time_do_not_take_each_others_log():
     card = Card.draw(10145)
     assert {"second drone", "timer"} <= set(card.events)
-    assert "the photos fit two logs" in judge_card(card).refusal
+    assert "several logs fit equally well" in judge_card(card).refusal
 
 
 @pytest.mark.slow

@@ -63,7 +63,13 @@ def test_subtitles_of_the_same_length(tmp_path: Path) -> None:
     write_subtitles(video, STRAIGHT.cue, 0.0, 8.0)
     assert not align(video).streams.log.losses
     write_subtitles(video, STRAIGHT.cue, 14.0, 22.0)
-    assert "created at another time" in align(video).streams.log.losses[0]
+    with pytest.raises(InputError, match="probably those of another video") as error:
+        align(video)
+    # Its owner may know that an editor has changed the date.
+    renamed = video.with_name(error.value.hint.split()[-1] + video.name)
+    for suffix in (".MP4", ".SRT"):
+        renamed.with_suffix(suffix).write_bytes(video.with_suffix(suffix).read_bytes())
+    assert not align(renamed).streams.log.losses
     write_subtitles(video, partial(CIRCLE.cue, gimbal=False), 0.0, 8.0)
     with pytest.raises(InputError, match="E-VIDEO-13") as error:
         align(video)

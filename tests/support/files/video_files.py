@@ -32,7 +32,7 @@ def told(png: bytes) -> int:
 
 def write_video(path: Path, codec: str = CODECS[0], ticks: Sequence[int] = TICKS, rotation_deg: int = 0) -> Path:
     with av.open(str(path), "w") as container:
-        container.metadata["creation_time"] = "2024-06-01T08:12:03.000000Z"
+        container.metadata["creation_time"] = "2024-06-01T08:00:00.000000Z"
         stream = container.add_stream(codec, rate=Fraction(30000, 1001))
         encoder = stream.codec_context
         encoder.width, encoder.height, encoder.pix_fmt = WIDTH, HEIGHT, "yuv420p"

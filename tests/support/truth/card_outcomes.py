@@ -88,19 +88,11 @@ def _follow_hint(card, refusal):
         return replace(card, logs=card.right_logs)
     if "clock_offset_s=auto" in refusal:
         return replace(card, clock_offset_s=None)
-    if "Photograph a clock" in refusal and card.clock_offset_s != (
-        watch_s := round(min(card.measure_offsets_s())) + 0.1
-    ):
+    if offered := re.search(r"--set ingest.clock_offset_s=([-\d.]*\d)", refusal):
+        return replace(card, clock_offset_s=float(offered[1])) if float(offered[1]) != card.clock_offset_s else None
+    watch_s = round(min(card.measure_offsets_s()), 1) + 0.01
+    if "photograph a clock" in refusal and card.clock_offset_s != watch_s:
         return replace(card, clock_offset_s=watch_s)
-    if offered := re.search(r"--set ingest.clock_offset_s=([-\d.]*\d)(?: or ([-\d.]*\d))?", refusal):
-        # To choose one of two, a user compares the camera's clock with a watch.
-        true_s = np.median(card.measure_offsets_s())
-        offset_s = min(map(float, filter(None, offered.groups())), key=lambda one: abs(one - true_s))
-        return (
-            replace(card, clock_offset_s=offset_s)
-            if offset_s != card.clock_offset_s and (not offered[2] or abs(offset_s - true_s) < 1.0)
-            else None
-        )
     return None
 
 

@@ -1,40 +1,52 @@
-"""Matches photos that follow each other, so that their times in a log can be tested."""
+"""Measures how the camera moves between successive photos, so that their times in a log can be tested."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
+from pathlib import Path
 
 import numpy as np
 
-from epitransfer.pipeline.core.flight import ImageFile
 from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.core.geometry.rotations import vector_from_rotation
 from epitransfer.pipeline.core.workers.work import Work
-from epitransfer.pipeline.ingest.georeferencing.camera_clock import PhotoTimes
-from epitransfer.pipeline.ingest.georeferencing.clock_tests import PairRays
-from epitransfer.pipeline.ingest.orientation.links import SMALL_FEATURES, LinkedPhoto, link_photos
+from epitransfer.pipeline.ingest.georeferencing.photo_motion import Step, Steps
+from epitransfer.pipeline.ingest.orientation.links import SMALL_FEATURES, Link, LinkedPhoto, link_photos
 from epitransfer.pipeline.ingest.orientation.options import OrientationOptions
-from epitransfer.pipeline.inputs.readers.remote_copies import find_copy
+from epitransfer.pipeline.inputs.images.image_files import ImageFolders
+from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
 
-_CLOCK_SHARD = 8
-_MOST_PAIRS = 60
+_SHARD = 8
+# A shorter step is a hover, as a share of the scene's distance.
+_SHORTEST = 0.005
 
 
-def match_successive_photos(context: Work, photos: PhotoTimes, options: OrientationOptions) -> list[PairRays]:
-    """The rays of some pairs of photos that follow each other."""
+def measure_steps(
+    work: Work,
+    photos: Sequence[PhotoRecord],
+    pairs: Sequence[tuple[str, str]],
+    frames: Path,
+    rules: OrientationOptions,
+) -> Steps:
+    """The steps of some pairs of photos, by their locations. The folder `frames` has the images of bags and videos."""
     unknown = CameraPose(np.full((3, 3), np.nan), np.zeros(3))
-    usable = {
-        k: LinkedPhoto(
-            k, ImageFile(find_copy(record.location, context.cache), record.sha256), record.camera.camera, unknown
-        )
-        for k, record in enumerate(photos.records)
-        if record.camera is not None and not record.image_problem
+    folders = ImageFolders("", frames, work.cache)
+    steps: dict[tuple[str, str], Step | None] = dict.fromkeys(pairs)
+    wanted = {name for pair in pairs for name in pair}
+    linked = {
+        one.location: LinkedPhoto(row, folders.find(one.location, one.sha256, "", {}), one.camera.camera, unknown)
+        for row, one in enumerate(photos)
+        if one.location in wanted and one.camera and not one.image_problem
     }
-    steps = [(a, b) for skip in (1, 2) for a, b in zip(usable, list(usable)[skip:], strict=False)]
-    chosen = np.unique(np.linspace(0, len(steps) - 1, min(len(steps), _MOST_PAIRS)).astype(int)).tolist()
-    tried = [(usable[ref], usable[src]) for ref, src in sorted(steps[k] for k in chosen)]
-    work = partial(link_photos, context.cache, SMALL_FEATURES, options=options)
-    return [
-        (link.ref, link.src, *link.rays(usable[link.ref].camera, usable[link.src].camera))
-        for shard in context.map(work, tried, shard=_CLOCK_SHARD, label="clock")
-        for link in shard
-    ]
+    tried = [(linked[later], linked[earlier]) for earlier, later in steps if {earlier, later} <= linked.keys()]
+    link = partial(link_photos, work.cache, SMALL_FEATURES, options=rules)
+    for one in (one for shard in work.map(link, tried, shard=_SHARD, label="clock") for one in shard):
+        steps[photos[one.src].location, photos[one.ref].location] = read_step(one)
+    return steps
+
+
+def read_step(link: Link) -> Step:
+    """Flat ground fits two poses. The false one turns by the angle of the parallax, so the smaller turn counts."""
+    pose = max(filter(None, [link, link.twin]), key=lambda one: np.trace(one.ref_from_src))
+    return Step(vector_from_rotation(pose.ref_from_src), pose.direction, max(abs(pose.spread), _SHORTEST))

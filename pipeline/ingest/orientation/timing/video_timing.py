@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from functools import partial
 from itertools import groupby, pairwise
 from pathlib import PurePath
@@ -21,10 +22,14 @@ from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.geometry.rotations import vector_from_rotation
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.camera_pose import LoggedTrack
+from epitransfer.pipeline.ingest.georeferencing.clock_choice import weigh_against_repeat
+from epitransfer.pipeline.ingest.georeferencing.clock_priors import WRONG_DATE_ODDS
+from epitransfer.pipeline.ingest.georeferencing.clock_scores import LOG_LAG_S, MARGIN
 from epitransfer.pipeline.ingest.georeferencing.log_sources import LogSource
-from epitransfer.pipeline.ingest.georeferencing.track_offset import OFFSET_MARGIN, choose_offset
+from epitransfer.pipeline.ingest.georeferencing.photo_motion import LoggedPath, Step, weigh_steps
 from epitransfer.pipeline.ingest.orientation.links import Link, LinkedPhoto, link_row, unit_vectors
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
+from epitransfer.pipeline.ingest.orientation.timing.clock import read_step
 from epitransfer.pipeline.inputs.images.reading import stretch_contrast
 from epitransfer.pipeline.inputs.readers.flight_log import NS_PER_S, nearest_index
 from epitransfer.pipeline.inputs.readers.interpolation import find_brackets, interpolate, rotations_at
@@ -67,6 +72,7 @@ class _Steps:
     length: Floats  # (n,) over the distance of the scene
     bend_rad: Floats  # (2, n) from the course of an earlier step; NaN if links between them are missing
     turn_rad: Floats  # (n,) of the camera
+    on_axes: Sequence[Step]
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,9 +111,8 @@ def _align(work: Work, source: LogSource, video: VideoRecording, options: Orient
     elif not spare_s:
         if wrong > options.wrong_video_share:
             raise _mismatch_error(source, moves)
-        if is_doubtful or video.dates_agree is False:
-            doubt = moves if is_doubtful else "the video was created at another time than its subtitles"
-            notes.append(f"{doubt}: check that they belong to this video")
+        _check_date(source, video, steps)
+        notes += [f"{moves}: check that they belong to this video"] * is_doubtful
     elif found := _search(steps, video, errors, options):
         timing, sigma_s = found
         notes.append(f"{lengths}. By its images, {_describe(timing)}, within {sigma_s:.1f} s")
@@ -117,6 +122,23 @@ def _align(work: Work, source: LogSource, video: VideoRecording, options: Orient
     else:
         raise _mismatch_error(source, f"{lengths}, and the images do not show which part of them it is")
     return _with_timing(source, video, timing or _Timing(), sigma_s * _speed_m_s(track), notes)
+
+
+def _check_date(source: LogSource, video: VideoRecording, steps: _Steps) -> None:
+    """The next clip may have the same length and path. So against the date, only the small turns can speak."""
+    if video.dates_agree is not False:
+        return
+    path = LoggedPath(source.streams)
+    at_s = path.since_start_s(np.rint((video.start_s + steps.time_s) * NS_PER_S).astype(np.int64))
+    at_s = at_s + np.arange(0.0, _LATEST_S, _OFFSET_STEP_S)[:, None, None]
+    sway = weigh_steps(path, steps.on_axes, at_s[..., 0], at_s[..., 1])[0].max()
+    if weigh_against_repeat(np.log(WRONG_DATE_ODDS), sway) < MARGIN:
+        created, written = (datetime.fromtimestamp(s, UTC) for s in (video.files[0].created_s, video.subtitles.start_s))
+        raise _mismatch_error(
+            source,
+            f"they are probably those of another video: they begin at {written:%F %T}, but it is of {created:%F %T}",
+            f". If an editor has changed its date, begin the names of both files with DJI_{written:%Y%m%d%H%M%S}_",
+        )
 
 
 def _fit_flag(lead_s: float, errors: partial[Floats]) -> tuple[_Timing, float]:
@@ -151,12 +173,12 @@ def _describe(timing: _Timing) -> str:
     return f"it starts at {timing.offset_s:.2f} s of the subtitles"
 
 
-def _mismatch_error(source: LogSource, found: str) -> InputError:
+def _mismatch_error(source: LogSource, found: str, further_hint: str = "") -> InputError:
     return InputError(
         "E-VIDEO-13", "the video does not fit its subtitles", where=f"{source.video}, {source.streams.log.location}",
         found=found, expected="a video and the subtitles that the drone wrote with it",
         hint="use the original video from the card, not trimmed or re-timed, with its own .SRT file; if the drone has "
-        "split the video, give all its parts",
+        "split the video, give all its parts" + further_hint,
     )  # fmt: skip
 
 
@@ -208,6 +230,7 @@ def _measure_steps(work: Work, video: VideoRecording, track: LoggedTrack, option
         np.abs([link.spread for link in links]),
         np.arccos(np.clip(cosines, -1.0, 1.0)),
         _angles_rad(np.array([link.ref_from_src for link in links]).reshape(-1, 3, 3)),
+        list(map(read_step, links)),
     )
 
 
@@ -311,11 +334,12 @@ def _search(
     # The errors have long tails: their sum is the likelihood of a Laplace distribution.
     costs = count[best] * (mean - mean[best]) / max(mean[best], _USUAL)
     ends_s = np.array([(t.offset_s, t.offset_s + t.rate * video.duration_s) for t in [*timings, *others]])
-    apart_s = 1.5 * step_s
-    is_rival = np.abs(ends_s - ends_s[best]).max(axis=1) > apart_s
+    away_s = np.abs(ends_s - ends_s[best]).max(axis=1)
+    is_rival = away_s > 1.5 * step_s
     if np.any(costs[is_rival] < -1.0) or not is_rival[: len(timings)].any():
         return None
     # Chance lets the costs of a long video differ by the root of the number of its errors.
-    margin = max(OFFSET_MARGIN, np.sqrt(count[best])) if options.rival_timings else 0.0
-    chosen = choose_offset(ends_s[: len(timings)], costs[: len(timings)], apart_s, margin)
-    return (timings[best], chosen[1]) if chosen else None
+    margin = max(MARGIN, np.sqrt(count[best])) if options.rival_timings else 0.0
+    if np.any((is_rival & (costs < margin))[: len(timings)]):
+        return None
+    return timings[best], float(np.hypot(away_s[~is_rival & (costs < 0.5)].max(), LOG_LAG_S))

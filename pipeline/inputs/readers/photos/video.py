@@ -211,7 +211,7 @@ def _open_video(location: str) -> Iterator[tuple[InputContainer, VideoStream]]:
 def _invalid_video_error(location: str, found: str) -> InputError:
     return InputError(
         "E-VIDEO-01", "the video cannot be read", where=location, found=found,
-        expected="an MP4 or MOV with H.264 or H.265",
+        expected="an MP4, MOV or MKV with H.264 or H.265",
         hint="copy it again from the card; if the drone lost power while recording, put the card back into the drone, "
         "which repairs the video",
     )  # fmt: skip

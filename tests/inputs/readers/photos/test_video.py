@@ -53,7 +53,7 @@ def test_description(video: Path) -> None:
     assert facts["frame_rate_hz"] == pytest.approx(74 / (TICKS[-1] / 30000), rel=1e-5)
     assert facts["duration_s"] == pytest.approx(75 / facts["frame_rate_hz"], rel=1e-5)
     assert facts["rotation_deg"] == 0
-    assert facts["creation_time"].startswith("2024-06-01T08:12:03")
+    assert facts["creation_time"].startswith("2024-06-01T08:00:00")
 
 
 def test_every_frame_is_the_one_that_was_painted(video: Path) -> None:

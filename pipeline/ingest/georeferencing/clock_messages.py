@@ -37,7 +37,7 @@ class OpenClock:
         measure = _MEASURE if best.streams.clock else "give a log that has UTC"
         against = _list_objections(photos, best, prior)
         fits = _list_offsets(fitting)
-        if choice.lead_over_none < MARGIN and against:
+        if choice.lead_over_none < MARGIN and (against or not (choice.rivals or best.match.is_guess)):
             verdict = "is probably" if choice.lead_over_none < 0.0 else "may be"
             remedy = f"give the log of this flight. If this is the one, {measure}"
             if choice.lead_over_none >= 0.0 and not (choice.rivals or best.match.is_guess):

@@ -131,7 +131,7 @@ class ClockPrior:
     def find_refuted(self, offset_s: float) -> Expectation | None:
         """What the user has stated, if this offset does not fit it."""
         for one in (one for one in self.expected if one.source is Source.USER):
-            slack_s = ZONE_STEP_S / 2.0 if one.is_by_hand else 4.0 * (ROUGH_S if one.is_rough else one.sigma_s)
+            slack_s = ZONE_STEP_S / 2.0 if one.is_by_hand else 3.0 * (ROUGH_S if one.is_rough else one.sigma_s)
             return one if abs(offset_s - one.offset_s) > slack_s else None
         return None
 

@@ -169,7 +169,8 @@ def _shortlist_offsets(problem: _Problem, near_s: Floats) -> list[_Alignment]:
             apart_s = apart_s[np.abs(apart_s) <= reach_s]
             shift_s = float(np.median(apart_s)) if len(apart_s) else 0.0
             scored.append(_scored(problem, _Alignment(offset_s + shift_s, 0.0, _JITTER_S)))
-        return sorted(scored, key=lambda candidate: -candidate.score)[:n_kept]
+        distinct = {round(one.offset_s / width_s): one for one in sorted(scored, key=lambda one: one.score)}
+        return sorted(distinct.values(), key=lambda one: -one.score)[:n_kept]
 
     found = shortlist(voted, _TESTED, _REFINED)
     step_s = max(float(np.median(np.diff(problem.event_s))), reach_s)

@@ -25,8 +25,10 @@ _LEAST_TAG_ODDS = -2.0
 FEWEST_STEPS = 4
 # A larger turn is planned, and recurs in each flight of a mission.
 _LARGEST_SWAY_RAD = np.radians(15.0)
+# Small turns may be partly planned too. They then give these log-odds for each step, and chance adds some to an axis.
+_PLANNED_ODDS, _CHANCE_ODDS = 0.5, 2.5
 # The least errors of a turn about the camera's three axes, and the largest that are usual under the right log.
-_LEAST_TURN_RAD, _USUAL_TURN_RAD = np.radians([0.3, 0.3, 0.15]), np.radians([1.5, 1.5, 0.5])
+_LEAST_TURN_RAD, _USUAL_TURN_RAD = np.radians([0.3, 0.3, 0.15]), np.radians([1.2, 1.2, 0.5])
 # Log-odds against a camera that sways on its own about one axis, and about all.
 _OWN_SWAY_ODDS = 4.0
 MOST_AGAINST_SWAY = 3.0 * _OWN_SWAY_ODDS
@@ -112,7 +114,7 @@ def weigh_tags(apart_m: Floats) -> Floats:
 
 def weigh_steps(path: LoggedPath, steps: Sequence[Step], from_s: Floats, to_s: Floats) -> tuple[Floats, Floats]:
     """(g,) of the sway, which no two flights share, and (g,) of the path. The steps have the times (g, p)."""
-    sway, way = np.zeros((2, len(to_s)))
+    sway, planned, way = np.zeros((3, len(to_s)))
     if len(steps) < FEWEST_STEPS:
         return sway, way
     aims = path.aim(to_s)
@@ -120,14 +122,14 @@ def weigh_steps(path: LoggedPath, steps: Sequence[Step], from_s: Floats, to_s: F
     is_small = np.linalg.norm(seen_rad - np.median(seen_rad, axis=0), axis=1) < _LARGEST_SWAY_RAD
     if is_small.sum() >= FEWEST_STEPS:
         others = (path.aim(at_s[:, is_small]) for at_s in (from_s, to_s + _SHUTTER_S))
-        sway = _weigh_sway(seen_rad[is_small], *(_turn(aims[:, is_small], other) for other in others))
+        sway, planned = _weigh_sway(seen_rad[is_small], *(_turn(aims[:, is_small], other) for other in others))
     moves_m = path.locate(from_s) - path.locate(to_s)
     lengths_m = np.hypot(np.linalg.norm(moves_m, axis=-1, keepdims=True), _HOVER_M)
     courses = np.einsum("gpij,gpi->gpj", aims, moves_m / lengths_m)
     for axis in range(3):
         way += _explain(np.array([step.course for step in steps]), courses, axis, _LEAST_COURSE)[0]
     way += _explain(np.log([[step.length] for step in steps]), np.log(lengths_m), 0, _LEAST_PACE)[0]
-    return sway, _PATH_SHARE * way
+    return sway, planned + _PATH_SHARE * way
 
 
 def _turn(aims: Floats, others: Floats) -> Floats:
@@ -136,20 +138,26 @@ def _turn(aims: Floats, others: Floats) -> Floats:
     return np.asarray(turned[..., [2, 0, 1], [1, 2, 0]] - turned[..., [1, 2, 0], [2, 0, 1]]) / 2.0
 
 
-def _weigh_sway(seen_rad: Floats, logged_rad: Floats, by_shutter_rad: Floats) -> Floats:
-    """Turns that the log does not explain only speak against it if it sways too, and more slowly than a shutter."""
+def _weigh_sway(seen_rad: Floats, logged_rad: Floats, by_shutter_rad: Floats) -> tuple[Floats, Floats]:
+    """What only this flight explains, and what its mission would.
+
+    Turns that the log does not explain only speak against it if it sways too, and more slowly than a shutter.
+    """
     sizes_rad = np.linalg.norm([logged_rad, by_shutter_rad], axis=-1)
     logged_size_rad, unrest_rad = np.median(np.nan_to_num(sizes_rad), axis=-1)
-    total = np.zeros(len(logged_rad))
+    by_mission = _CHANCE_ODDS + _PLANNED_ODDS * np.isfinite(logged_rad[..., 0]).sum(axis=1)
+    sway, planned = np.zeros((2, len(logged_rad)))
     for axis in range(3):
-        odds, error_rad = _explain(seen_rad, logged_rad, axis, _LEAST_TURN_RAD[axis])
-        excess = np.minimum(error_rad, logged_size_rad) / np.hypot(_USUAL_TURN_RAD[axis], unrest_rad)
-        total += odds - _OWN_SWAY_ODDS * np.log(np.clip(excess, 1.0, np.e))
-    return total
+        odds, scatter_rad = _explain(seen_rad, logged_rad, axis, _LEAST_TURN_RAD[axis])
+        excess = np.minimum(scatter_rad, logged_size_rad) / np.hypot(_USUAL_TURN_RAD[axis], unrest_rad)
+        against = _OWN_SWAY_ODDS * np.log(np.clip(excess, 1.0, np.e))
+        sway += np.maximum(odds - by_mission, 0.0) - against * np.clip(1.5 - odds / by_mission, 0.0, 1.0)
+        planned += np.minimum(odds, by_mission)
+    return sway, planned
 
 
 def _explain(seen: Floats, logged: Floats, axis: int, least_error: float) -> tuple[Floats, Floats]:
-    """(g,) log-odds that an axis of values (p, k) follows logged ones (g, p, k), and (g,) its error.
+    """(g,) log-odds that an axis of values (p, k) follows logged ones (g, p, k), and (g,) its scatter.
 
     Mount and gimbal may be unknown, so it may follow none of the logged axes, the same one, or a mixture of all.
     """
@@ -158,9 +166,8 @@ def _explain(seen: Floats, logged: Floats, axis: int, least_error: float) -> tup
     values = np.broadcast_to(seen[:, axis], known.shape)
     models = (values, terms[..., :1]), (values - terms[..., 1 + axis], terms[..., :1]), (values, terms)
     evidence, errors = np.swapaxes([_regress(*model, known, least_error) for model in models], 0, 1)
-    best = np.argmax(evidence, axis=0), np.arange(len(known))
     is_tested = known.sum(axis=1) >= FEWEST_STEPS
-    return (evidence[best] - evidence[0]) * is_tested, np.where(is_tested, errors[best], least_error)
+    return (evidence.max(axis=0) - evidence[0]) * is_tested, errors[0] * is_tested
 
 
 def _regress(seen: Floats, terms: Floats, known: Bools, least_error: float) -> tuple[Floats, Floats]:

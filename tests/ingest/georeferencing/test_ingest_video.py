@@ -333,7 +333,7 @@ def test_a_flight_table_of_another_day(video: Path, tmp_path: Path) -> None:
     subtitles(video, air_cue, 0.1)
     found = ingest(tmp_path, videos=str(video), logs=str(airdata(tmp_path / "flight.csv", begin_s=100.0, end_s=150.0)))
     (problem,) = problems(found)
-    assert "from the track at best" in problem
+    assert "flight.csv is probably of another flight" in problem
     assert "flight.csv" in problem
 
 

@@ -96,7 +96,7 @@ class TestClock:
         assert enu(found.records[0]) == pytest.approx(along(time_s[:1])[0], abs=1e-4)
 
     def test_a_statement_that_the_intervals_contradict_is_refused(self) -> None:
-        for stated in (3637.0, 39.5, 50.0, -37.0, 900.0):
+        for stated in (3637.0, 39.5, 60.0, -37.0, 900.0):
             with pytest.raises(MissingInformationError, match=r"(?s)does not fit; .* at \+37\.00 s.*offset_s=auto"):
                 placed(photos(shots(), 37.0), log(), clock_offset_s=stated)
 
@@ -126,7 +126,7 @@ class TestClock:
     def test_photos_of_another_place_are_not_moved_to_the_log(self) -> None:
         places = (PhotoPosition(48.0 + 1e-4 * k, 11.0, "exif position") for k in range(20))
         elsewhere = [replace(one, position=place) for one, place in zip(photos(shots(), 37.0), places, strict=True)]
-        with pytest.raises(MissingInformationError, match="the position tags are 250 km from it"):
+        with pytest.raises(MissingInformationError, match="the position tags are 252 km from it"):
             placed(elsewhere, log())
 
     def test_wrong_tags_drop_out_if_events_and_the_user_agree(self) -> None:

@@ -12,8 +12,10 @@ from tests.support.scenes.untidy_cards import Card
 from tests.support.truth.card_outcomes import georeference_card, judge_card
 
 
-@pytest.mark.parametrize(("typed_s", "is_exact"), [(None, False), (6.0, False), (-9.0, False), (1.5, True)])
-def test_the_photos_refine_a_rough_offset_and_leave_an_exact_one(typed_s, is_exact):
+@pytest.mark.parametrize(
+    ("typed_s", "is_exact"), [(None, False), (6.0, False), (-9.0, False), (0.5, True), (2.5, False)]
+)
+def test_the_photos_refine_a_rough_offset_and_leave_a_measured_one_that_fits(typed_s, is_exact):
     card = Card.draw(0, "bare", ["timer"], "grid")
     true_s = np.mean(card.measure_offsets_s())
     stated_s = None if typed_s is None else round(true_s) + typed_s
@@ -65,7 +67,7 @@ def test_no_photo_is_wrong(seed):
         (1, "bare", ["clock restarts"], "grid", 0),
         (1, "bare", ["timer"], "strip", 0),
         (1, "bare", ["timer", "rough offset"], "strip", 0),
-        (1, "bare", ["second camera", "wrong zone"], "grid", 1),
+        (1, "bare", ["second camera", "wrong zone"], "grid", 0),
         (1, "dji", ["other zero"], "strip", 0),
         (2, "dji", ["other zero"], "grid", 0),
         (1, "plain", ["other zero"], "grid", 0),
@@ -142,7 +144,7 @@ def calm(monkeypatch):
 @pytest.mark.usefixtures("calm")
 def test_the_hints_lead_to_the_clock_of_a_calm_strip():
     outcome = judge_card(Card.draw(1, "bare", ["timer"], "strip"))
-    assert (outcome.refusal, outcome.hints, outcome.right) == ("", 2, outcome.exposures), outcome
+    assert (outcome.refusal, outcome.hints, outcome.right) == ("", 1, outcome.exposures), outcome
 
 
 @pytest.mark.slow

@@ -156,8 +156,8 @@ class IngestConfig(SourceConfig):
     )
     clock_offset_s: float | Literal["auto"] = Field(
         "auto",
-        description="Offset added to the photo times to get UTC, or the time of a bag's poses (s). The photos "
-        "correct whole seconds by up to 12 s, and leave a number with decimals as it is; auto: estimated",
+        description="Offset added to the photo times to get UTC, or the time of a bag's poses (s). Whole "
+        "seconds count as rough, and decimals as measured; auto: estimated",
     )
     flight_id: str | None = Field(
         None, description="Name of the flight in its points; default: from the day and the content of the photos"

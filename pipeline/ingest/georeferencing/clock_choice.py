@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import PurePath
@@ -146,9 +145,9 @@ def list_logs_of_flight(
 ) -> tuple[ClockCandidate, ...]:
     """The most exact times in each log of the chosen flight, best first."""
     agreeing = [one for one in candidates if not one.match.is_guess and _agree(best, one)]
-    # Of the offsets that regular events allow, the chosen one may leave a single one.
-    rivals = Counter(id(one.match.events) for one in agreeing)
-    found = [best, *(one for one in agreeing if one.match.events is None or rivals[id(one.match.events)] == 1)]
+    # Of each log and stream of events, only the likeliest offset counts.
+    ranked = [*sorted(agreeing, key=lambda one: one.score), best]
+    found = list({(id(one.streams), id(one.match.events)): one for one in ranked}.values())
     found += [
         _transfer(one, log)
         for one in found

@@ -9,7 +9,6 @@ from itertools import pairwise
 from pathlib import PurePath
 
 import numpy as np
-from scipy.special import logsumexp
 
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.poses import TAG_AGE_S
@@ -159,21 +158,19 @@ class ClockSearch:
         odds = self.prior.weigh(offsets_s) + tags + _CUT_LOG * ((shifts_s < 0.0) | (shifts_s > spare_s))
         likeliest = np.argsort(-odds, kind="stable")[:_MOST_OFFSETS]
         odds[likeliest] += np.add(*self._weigh_steps(rows, photo_s, shifts_s[likeliest, None]))
-        lowest = odds.max() - 3.0 * MARGIN
+        padded = np.pad(odds, 1, constant_values=-np.inf)
+        is_free = (odds >= np.maximum(padded[:-2], padded[2:])) & (odds > odds.max() - 3.0 * MARGIN)
         for _ in range(_MOST_PEAKS):
-            top = int(np.argmax(odds))
-            if odds[top] < lowest:
+            if not is_free.any():
                 return
-            outside = np.flatnonzero(np.concatenate([[True], odds < odds[top] - MARGIN, [True]])) - 1
+            top = int(np.argmax(np.where(is_free, odds, -np.inf)))
+            outside = np.flatnonzero((padded < odds[top] - MARGIN) | (padded > odds[top])) - 1
             peak = slice(outside[outside < top].max() + 1, outside[outside > top].min())
-            mass = logsumexp(odds[peak])
-            weights = np.exp(odds[peak] - mass)
-            sigma_s = np.sqrt(weights @ (offsets_s[peak] - offsets_s[top]) ** 2)
+            weights = np.exp(odds[peak] - odds[top])
+            sigma_s = np.sqrt(np.average((offsets_s[peak] - offsets_s[top]) ** 2, weights=weights))
             evidence = ClockEvidence.POSITIONS if tags[top] > 0.0 else ClockEvidence.MOTION
-            yield self._describe_peak(offsets_s[top], sigma_s, evidence), float(step_s / weights.max())
-            # The flanks of a peak are no rivals.
-            odds[np.abs(offsets_s - offsets_s[top]) < 2.0 * MEASURED_S + 3.0 * sigma_s] = -np.inf
-            odds[peak] = -np.inf
+            yield self._describe_peak(offsets_s[top], sigma_s, evidence), float(step_s * weights.sum())
+            is_free[peak] = False
 
     def _describe_peak(self, offset_s: float, sigma_s: float, evidence: ClockEvidence) -> ClockMatch:
         """An expected offset stays as it is, unless the photos know better."""

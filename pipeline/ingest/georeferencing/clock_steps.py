@@ -35,6 +35,8 @@ _STEP_ODDS, _COUNTER_ODDS = -3.0, 8.0
 _GAPS, _LONG_GAP = 4, 1.5
 # A running number predicts the event of a photo that is at most so many further.
 _FARTHEST_NUMBER = 10
+_Search = Callable[[PhotoTimes, LogStreams | None], list[ClockCandidate]]
+"""The candidates of some photos in one log, or in all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,9 +75,7 @@ def _count_further(one: PhotoRecord, other: PhotoRecord) -> int:
     return further if abs(further) <= _FARTHEST_NUMBER else 0
 
 
-def find_clock_step(
-    photos: PhotoTimes, whole: ClockCandidate, search: Callable[[PhotoTimes], list[ClockCandidate]]
-) -> int | None:
+def find_clock_step(photos: PhotoTimes, whole: ClockCandidate, search: _Search) -> int | None:
     """The first photo after the step, if two offsets score clearly better than the best one for all photos."""
     match = whole.match
     has_event = match.event >= 0
@@ -98,12 +98,15 @@ def _list_cuts(photos: PhotoTimes, has_event: Bools) -> set[int]:
     return {int(cut) for cut in cuts if FEWEST_MATCHES <= cut <= len(has_event) - FEWEST_MATCHES}
 
 
-def _score_cut(
-    photos: PhotoTimes, cut: int, whole: ClockCandidate, search: Callable[[PhotoTimes], list[ClockCandidate]]
-) -> float:
+def _score_cut(photos: PhotoTimes, cut: int, whole: ClockCandidate, search: _Search) -> float:
     """Of the best candidates of both sides together; -inf unless these need a step."""
     sides = [photo_times(side) for side in (photos.records[:cut], photos.records[cut:])]
-    before, after = ([one for one in search(side) if not one.match.is_guess] for side in sides)
+    is_before, is_after = whole.covers[cut - 1 : cut + 1]
+    if not (is_before or is_after):
+        return -np.inf
+    # The photos of another flight, which are not in this log anyway, get their turn later.
+    only = None if is_before and is_after else whole.streams
+    before, after = ([one for one in search(side, only) if not one.match.is_guess] for side in sides)
 
     def score(pair: tuple[ClockCandidate, ClockCandidate]) -> float:
         one, other = pair
@@ -119,8 +122,4 @@ def _score_cut(
         return total
 
     best = max(product(before, after), key=score, default=None)
-    if best is None or has_same_offset(*best):
-        return -np.inf
-    # The photos of another flight, which are not in this log anyway, get their turn later.
-    is_contested = best[0].streams is best[1].streams or (whole.covers[:cut].any() and whole.covers[cut:].any())
-    return score(best) + _STEP_ODDS if is_contested else -np.inf
+    return -np.inf if best is None or has_same_offset(*best) else score(best) + _STEP_ODDS

@@ -82,7 +82,8 @@ class LoggedPath:
 
     def locate(self, at_s: Floats) -> Floats:
         """(..., 3) positions, m; NaN outside of the log."""
-        columns = [np.interp(at_s, self.track_s, column, np.nan, np.nan) for column in self.track.position_m.T]
+        # Times that follow each other are found sooner.
+        columns = [np.interp(at_s.T, self.track_s, column, np.nan, np.nan).T for column in self.track.position_m.T]
         return np.stack(columns, axis=-1)
 
     def aim(self, at_s: Floats) -> Floats:
@@ -165,7 +166,7 @@ def _explain(seen: Floats, logged: Floats, axis: int, least_error: float) -> tup
     terms = np.concatenate([np.ones((*known.shape, 1)), np.nan_to_num(logged)], axis=2)
     values = np.broadcast_to(seen[:, axis], known.shape)
     models = (values, terms[..., :1]), (values - terms[..., 1 + axis], terms[..., :1]), (values, terms)
-    evidence, errors = np.swapaxes([_regress(*model, known, least_error) for model in models], 0, 1)
+    evidence, errors = np.swapaxes([_regress(one, other, known, least_error) for one, other in models], 0, 1)
     is_tested = known.sum(axis=1) >= FEWEST_STEPS
     return (evidence.max(axis=0) - evidence[0]) * is_tested, errors[0] * is_tested
 

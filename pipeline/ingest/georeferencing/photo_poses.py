@@ -193,7 +193,7 @@ class GeoreferencedPhotos:
             if known:
                 prior = prior.add(Expectation.of_other_log(known[0], np.abs(photos.time_ns - known[1]).max() / 1e9))
             search = partial(self._list_candidates, paths, prior, stated_s)
-            candidates = search(photos)
+            candidates = search(photos, None)
             choice = choose_clock(candidates)
             self._ask_for_steps(photos, choice)
             self._note_refusals(photos, logs, candidates, prior)
@@ -221,10 +221,15 @@ class GeoreferencedPhotos:
         self._choose()
 
     def _list_candidates(
-        self, paths: Sequence[LoggedPath], prior: ClockPrior, stated_s: float | None, photos: PhotoTimes
+        self,
+        paths: Sequence[LoggedPath],
+        prior: ClockPrior,
+        stated_s: float | None,
+        photos: PhotoTimes,
+        only: LogStreams | None,
     ) -> list[ClockCandidate]:
         found = []
-        for path in paths:
+        for path in (path for path in paths if only is None or path.streams is only):
             own = prior.add(predict_offset(photos, path.streams, self._counted)) if path.streams.clock else ClockPrior()
             found += ClockSearch(photos, path, own, self.steps or {}).list_candidates(stated_s)
         return found

@@ -23,6 +23,8 @@ _WORST_QUALITY = 3
 _LEAST_GAP_M = 0.2
 # A parked lorry covers less.
 _LEAST_AREA_M2 = 50.0
+# Among trees and towers, some single cells differ. Their share, times this number, is the size of a patch by chance.
+_CHANCE_CELLS = 300.0
 _CELL = ("column", "row")
 _SUMS = ("z", "zz", "n")
 _BLOCK = tuple(product((0, 1), repeat=2))
@@ -41,9 +43,8 @@ def check_sorties_agree(points: PointDataset, times_ns: Iterable[int | None], di
     cells = _average_heights(sums)
     sorties = [cells.filter(numpy_column(cells, "sortie") == sortie) for sortie in range(len(starts_ns))]
     for pair in combinations(range(len(sorties)), 2):
-        area_m2 = cell_m**2 * max(
-            _count_raised_cells(sorties[one], sorties[other]) for one, other in (pair, pair[::-1])
-        )
+        one, other = (sorties[number] for number in pair)
+        area_m2 = cell_m**2 * max(_count_raised_cells(one, other), _count_raised_cells(other, one))
         if area_m2 >= _LEAST_AREA_M2:
             first, second = (np.datetime64(starts_ns[sortie], "ns").astype("datetime64[m]") for sortie in pair)
             raise MissingInformationError(
@@ -83,18 +84,24 @@ def _average_heights(sums: pa.Table) -> pa.Table:
 
 
 def _count_raised_cells(lower: pa.Table, higher: pa.Table) -> int:
-    """Of the largest patch in which one sortie is above another."""
+    """Of the largest patch in which one sortie is above another; 0 if chance explains it."""
     both = lower.join(higher, [*_CELL], join_type="inner", right_suffix="_higher")
     scatter_m = np.sqrt(numpy_columns(both, ("variance", "variance_higher")).sum(axis=1))
     is_raised = numpy_column(both, "mean_higher") - numpy_column(both, "mean") > _LEAST_GAP_M + scatter_m
-    return count_largest_patch(numpy_columns(both, _CELL)[is_raised].astype(np.int64))
+    sizes = _measure_patches(numpy_columns(both, _CELL)[is_raised].astype(np.int64))
+    stray_share = (is_raised.sum() - sizes.sum()) / max(len(both), 1)
+    largest = int(sizes.max(initial=0))
+    return largest if largest >= len(_BLOCK) + _CHANCE_CELLS * stray_share else 0
 
 
-def count_largest_patch(cells: Ints) -> int:
-    """Of cells (n, 2). Only blocks of two by two count, since two sorties may see a wall from different sides."""
+def _measure_patches(cells: Ints) -> Ints:
+    """The sizes of the patches of cells (n, 2).
+
+    Only blocks of two by two count, since two sorties may see a wall from different sides.
+    """
     numbers = {(column, row): number for number, (column, row) in enumerate(cells.tolist())}
     blocks = ([numbers.get((column + east, row + north), -1) for east, north in _BLOCK] for column, row in numbers)
     whole = np.array([block for block in blocks if -1 not in block], np.int64).reshape(-1, len(_BLOCK))
     ends = np.column_stack([whole[:, :1].repeat(len(_BLOCK)), whole.ravel()])
     patches = label_components(ends, len(numbers))[np.unique(whole)]
-    return int(np.bincount(patches).max(initial=0))
+    return np.bincount(patches)

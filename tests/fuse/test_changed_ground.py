@@ -43,3 +43,14 @@ def test_a_lorry_a_wall_and_grass_do_not():
 
 def test_the_photos_of_one_sortie_are_not_compared():
     assert check(lambda x, _: 2.0 * (x < 50.0), later_ns=60 * 10**9) is None
+
+
+def test_a_small_patch_among_many_cells_that_differ_is_chance():
+    def rise_m(x, y, stray_share):
+        column, row = np.floor(np.array([x, y]) / 3.75).astype(int)
+        is_stray = np.random.default_rng(1).random((27, 27))[column, row] < stray_share
+        return 2.0 * (is_stray | ((column // 3 == 3) & (row // 3 == 3)))
+
+    assert check(lambda x, y: rise_m(x, y, 0.05)) is None
+    with pytest.raises(MissingInformationError, match="E-FUSE-02"):
+        check(lambda x, y: rise_m(x, y, 0.0))

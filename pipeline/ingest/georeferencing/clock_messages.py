@@ -16,7 +16,6 @@ from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams
 
 # A clock that shows whole seconds counts as right within one of them.
 _NOTABLE_OFFSET_S = 1.0
-_WRONG_DATE = "give the log of this flight; or, if the date of the camera is wrong"
 _MEASURE = "photograph a clock that shows UTC, and give the difference with decimals as ingest.clock_offset_s"
 
 
@@ -38,17 +37,12 @@ class OpenClock:
         against = _list_objections(photos, best, prior)
         fits = _list_offsets(fitting)
         if choice.lead_over_none < MARGIN and (against or not (choice.rivals or best.match.is_guess)):
-            verdict = "is probably" if choice.lead_over_none < 0.0 else "may be"
+            is_likely = choice.lead_over_none >= 0.0
             remedy = f"give the log of this flight. If this is the one, {measure}"
-            if choice.lead_over_none >= 0.0 and not (choice.rivals or best.match.is_guess):
-                against.append(fits)
-                if best.streams.clock and prior.find_refuted(best.match.offset_s):
-                    remedy = "give the log of this flight, or remove the offset: --set ingest.clock_offset_s=auto"
-                elif (
-                    min(best.tags, best.sway) >= 0.0 and best.streams.clock and prior.is_other_day(best.match.offset_s)
-                ):
-                    remedy = f"{_WRONG_DATE}: --set ingest.clock_offset_s={best.match.offset_s:.2f}"
-            return cls(f"{best.log_name} {verdict} of another flight", "; ".join(against), remedy)
+            if is_likely and not (choice.rivals or best.match.is_guess) and (setting := _suggest_setting(best, prior)):
+                remedy = f"give the log of this flight; or, {setting}"
+            likeliest = f"{best.log_name} {'may be' if is_likely else 'is probably'} of another flight"
+            return cls(likeliest, "; ".join([*against, fits] if is_likely else against), remedy)
         if len({one.streams.log.location for one in fitting}) > 1:
             return cls("several logs fit equally well", fits, f"give only the log of this flight, or {measure}")
         if choice.rivals and not best.match.is_guess:
@@ -76,6 +70,18 @@ class OpenClock:
             expected="one log and one offset of the camera's clock that fit clearly best",
             hint=self.remedy,
         )
+
+
+def _suggest_setting(best: ClockCandidate, prior: ClockPrior) -> str:
+    """Only if nothing but a date or the user's offset speaks against the candidate."""
+    offset_s = best.match.offset_s
+    if min(best.tags, best.sway) < 0.0 or best.streams.clock is None:
+        return ""
+    if prior.find_refuted(offset_s):
+        return "if your offset is wrong: --set ingest.clock_offset_s=auto"
+    if prior.is_other_day(offset_s):
+        return f"if the date of the camera is wrong: --set ingest.clock_offset_s={offset_s:.2f}"
+    return ""
 
 
 def _list_offsets(fitting: Sequence[ClockCandidate]) -> str:

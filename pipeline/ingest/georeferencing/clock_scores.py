@@ -30,7 +30,7 @@ MARGIN = 6.5
 # Log-odds that the events of a log are not those of this camera, and that a log begins or ends between two photos.
 _OTHER_EVENTS, _CUT_LOG = -1.0, -3.0
 # Log-odds that tags are wrong; and that those of a drone are, by more than any datum explains.
-WRONG_TAGS, _WRONG_DRONE, _ANY_DATUM_M = -7.0, -20.0, 500.0
+_WRONG_TAGS, _WRONG_DRONE, _ANY_DATUM_M = -7.0, -20.0, 500.0
 # So many photos of a stretch are compared by their tags, and by their steps.
 _MOST_TAGS, _MOST_STEPS = 24, 30
 # A tag is older than its photo, and a photo is later than its trigger, by one of these times.
@@ -130,7 +130,7 @@ class ClockSearch:
         apart_m = np.hstack(distances_m)
         median_m = float(np.nanmedian(apart_m[0])) if np.isfinite(apart_m[0]).any() else np.nan
         is_drone = any(one.position and not one.has_plain_gnss for one in self.photos.records)
-        tags = max(weigh_tags(apart_m).max(), _WRONG_DRONE if is_drone and median_m > _ANY_DATUM_M else WRONG_TAGS)
+        tags = max(weigh_tags(apart_m).max(), _WRONG_DRONE if is_drone and median_m > _ANY_DATUM_M else _WRONG_TAGS)
         return ClockCandidate(streams, match, float(clock), float(tags), float(sway), float(mission), median_m)
 
     def _measure_tags(self, rows: Ints, at_s: Floats, shifts_s: Floats) -> Floats:
@@ -154,7 +154,7 @@ class ClockSearch:
         if not len(shifts_s):
             return
         offsets_s = shifts_s + float(start_ns - photos.time_ns[rows[0]]) / 1e9 - photos.tick_s / 2.0
-        tags = np.maximum(weigh_tags(self._measure_tags(rows, photo_s, shifts_s[:, None])), WRONG_TAGS)
+        tags = np.maximum(weigh_tags(self._measure_tags(rows, photo_s, shifts_s[:, None])), _WRONG_TAGS)
         odds = self.prior.weigh(offsets_s) + tags + _CUT_LOG * ((shifts_s < 0.0) | (shifts_s > spare_s))
         likeliest = np.argsort(-odds, kind="stable")[:_MOST_OFFSETS]
         odds[likeliest] += np.add(*self._weigh_steps(rows, photo_s, shifts_s[likeliest, None]))

@@ -22,7 +22,7 @@ _TAG_M, _NEUTRAL_M = 2.0, 30.0
 # The errors of tags are alike, so any number of them counts as at most so many.
 _INDEPENDENT_TAGS = 12.0
 _LEAST_TAG_ODDS = -2.0
-FEWEST_STEPS = 4
+_FEWEST_STEPS = 4
 # A larger turn is planned, and recurs in each flight of a mission.
 _LARGEST_SWAY_RAD = np.radians(15.0)
 # Small turns may be partly planned too. They then give these log-odds for each step, and chance adds some to an axis.
@@ -116,12 +116,12 @@ def weigh_tags(apart_m: Floats) -> Floats:
 def weigh_steps(path: LoggedPath, steps: Sequence[Step], from_s: Floats, to_s: Floats) -> tuple[Floats, Floats]:
     """(g,) of the sway, which no two flights share, and (g,) of the path. The steps have the times (g, p)."""
     sway, planned, way = np.zeros((3, len(to_s)))
-    if len(steps) < FEWEST_STEPS:
+    if len(steps) < _FEWEST_STEPS:
         return sway, way
     aims = path.aim(to_s)
     seen_rad = np.array([step.turn_rad for step in steps])
     is_small = np.linalg.norm(seen_rad - np.median(seen_rad, axis=0), axis=1) < _LARGEST_SWAY_RAD
-    if is_small.sum() >= FEWEST_STEPS:
+    if is_small.sum() >= _FEWEST_STEPS:
         others = (path.aim(at_s[:, is_small]) for at_s in (from_s, to_s + _SHUTTER_S))
         sway, planned = _weigh_sway(seen_rad[is_small], *(_turn(aims[:, is_small], other) for other in others))
     moves_m = path.locate(from_s) - path.locate(to_s)
@@ -167,7 +167,7 @@ def _explain(seen: Floats, logged: Floats, axis: int, least_error: float) -> tup
     values = np.broadcast_to(seen[:, axis], known.shape)
     models = (values, terms[..., :1]), (values - terms[..., 1 + axis], terms[..., :1]), (values, terms)
     evidence, errors = np.swapaxes([_regress(one, other, known, least_error) for one, other in models], 0, 1)
-    is_tested = known.sum(axis=1) >= FEWEST_STEPS
+    is_tested = known.sum(axis=1) >= _FEWEST_STEPS
     return (evidence.max(axis=0) - evidence[0]) * is_tested, errors[0] * is_tested
 
 

@@ -33,7 +33,6 @@ from epitransfer.pipeline.ingest.georeferencing.clock_messages import (
 from epitransfer.pipeline.ingest.georeferencing.clock_priors import ClockPrior, Expectation
 from epitransfer.pipeline.ingest.georeferencing.clock_scores import (
     MARGIN,
-    WRONG_TAGS,
     ClockCandidate,
     ClockSearch,
     list_pairs,
@@ -212,7 +211,7 @@ class GeoreferencedPhotos:
                 known = best.match.offset_s, int(photos.time_ns[np.argmax(best.covers)])
             chosen = list_logs_of_flight(best, candidates, logs)
             waiting = self._assign_flight(clock, photos, chosen, describe_doubt(photos, best, prior))
-            if best.tags == WRONG_TAGS:
+            if best.tags < 0.0:
                 self._drop_tags([one.location for one, is_in in zip(photos.records, best.covers, strict=True) if is_in])
             paths = [path for path in paths if all(path.streams is not one.streams for one in chosen)]
             reason = "no log covers its time"

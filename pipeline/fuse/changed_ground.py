@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
 from itertools import combinations, pairwise, product
 
 import numpy as np
@@ -46,7 +47,7 @@ def check_sorties_agree(points: PointDataset, times_ns: Iterable[int | None], di
         one, other = (sorties[number] for number in pair)
         area_m2 = cell_m**2 * max(_count_raised_cells(one, other), _count_raised_cells(other, one))
         if area_m2 >= _LEAST_AREA_M2:
-            first, second = (np.datetime64(starts_ns[sortie], "ns").astype("datetime64[m]") for sortie in pair)
+            first, second = (f"{datetime.fromtimestamp(starts_ns[number] / 1e9, UTC):%F %R}" for number in pair)
             raise MissingInformationError(
                 "E-FUSE-02",
                 "the photos are of sorties whose ground differs, and one map would blend them",

@@ -29,12 +29,12 @@ def check(rise_m, later_ns=WEEK_NS):
 
 
 @pytest.mark.parametrize(
-    ("height_m", "later_ns", "later"), [(2.0, WEEK_NS, "2024-06-08T08:00"), (-2.0, 600 * 10**9, "2024-06-01T08:10")]
+    ("height_m", "later_ns", "later"), [(2.0, WEEK_NS, "2024-06-08 08:00"), (-2.0, 600 * 10**9, "2024-06-01 08:10")]
 )
 def test_a_pile_that_has_changed_stops_the_run(height_m, later_ns, later):
     with pytest.raises(MissingInformationError) as error:
         check(lambda x, y: height_m * (np.hypot(x - 30.0, y - 30.0) < 12.0), later_ns)
-    assert f"between the sorties of 2024-06-01T08:00 and {later}" in error.value.found
+    assert f"between the sorties of 2024-06-01 08:00 and {later}" in error.value.found
 
 
 def test_a_lorry_a_wall_and_grass_do_not():

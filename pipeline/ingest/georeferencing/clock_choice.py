@@ -16,8 +16,10 @@ from epitransfer.pipeline.inputs.readers.interpolation import find_brackets, int
 
 # The score of an unrelated flight. Users seldom give its log, but that may lie anywhere in some hours.
 _UNRELATED = 2.5
-# Log-odds against the log of another flight of the same mission. That may be over the same site, so tags count less.
-_REPEATED, _MOST_BY_TAGS = 7.0, 6.0
+# Log-odds against the log of another flight of the same mission, whose events and path would fit as well.
+_REPEATED = 7.0
+# That flight may be over the same site, and its plan may have each turn. So tags and sway tell only so much.
+_MOST_BY_TAGS, _MOST_BY_SWAY = 6.0, 5.5
 # Offsets agree within the delay of a shutter, or the drift of a camera's clock between two flights.
 _SAME_OFFSET_S = 1.0
 # Two logs of one flight are this close at the same UTC, and this close at the same photo.
@@ -52,7 +54,7 @@ def choose_clock(candidates: Sequence[ClockCandidate]) -> ClockChoice | None:
         others = [one for one in close if _competes(best, one, ranked)]
         rivals = [one for one in others if scores[best] - scores[one] < MARGIN]
         lead = scores[best] - scores[others[0]] if others else np.inf
-        over_repeated = weigh_against_repeat(best.clock, best.sway, best.tags)
+        over_repeated = _REPEATED + best.clock + min(best.tags, _MOST_BY_TAGS) + min(best.sway, _MOST_BY_SWAY)
         choice = ClockChoice(best, rivals, lead, min(scores[best] - _UNRELATED, over_repeated))
         # Between the events of one flight, a vaguer time with an honest sigma is better than none.
         spanning = (one for one in ranked if rivals and all(_spans(one, each) for each in (best, *rivals)))
@@ -62,11 +64,6 @@ def choose_clock(candidates: Sequence[ClockCandidate]) -> ClockChoice | None:
             return choice
         choices.append(choice)
     return choices[0] if choices else None
-
-
-def weigh_against_repeat(clock: float, sway: float, tags: float = 0.0) -> float:
-    """Log-odds of a log against that of another flight of its mission, whose path and events would fit as well."""
-    return _REPEATED + clock + sway + min(tags, _MOST_BY_TAGS)
 
 
 def _support(one: ClockCandidate, candidates: Sequence[ClockCandidate]) -> float:

@@ -21,12 +21,12 @@ _HOUR_S = 3600.0
 _ANY_ZONE_S, _PLAUSIBLE_S = 15.0 * _HOUR_S, 3.0 * 365.0 * 24.0 * _HOUR_S
 # Odds count against a clock that shows any time of its day. A density, 1/s, times this span gives them.
 _SPAN_S = 100.0 * _HOUR_S
-WRONG_DATE_ODDS = 0.002
-"""That a file shows a plausible date which is not its own."""
+_WRONG_DATE_ODDS = 0.002
 # The shares of whole hours and of their quarters, for each of them, among clocks that show a local time.
 _ZONES = ((_HOUR_S, 0.02), (ZONE_STEP_S, 0.001))
 # Half of the clocks that are set by hand are right within a few seconds. The errors of the others have long tails.
 _HAND_S, _HAND_TAIL_S = 2.0, 60.0
+_WITHIN_ZONE_S = ZONE_STEP_S / 2.0
 # Of an offset that was measured, or that comes from the satellites.
 MEASURED_S = 0.4
 # Of an offset in whole seconds, if it was only estimated.
@@ -85,7 +85,8 @@ class Expectation:
         off_s = offsets_s - self.offset_s
         near = _gaussian(off_s, np.hypot(max(self.sigma_s, MEASURED_S), sigma_s))
         if self.is_by_hand:
-            return (near + _HAND_TAIL_S / np.pi / (_HAND_TAIL_S**2 + off_s**2)) / 2.0
+            tail = _HAND_TAIL_S / np.pi / (_HAND_TAIL_S**2 + off_s**2)
+            return (near + tail * (np.abs(off_s) < _WITHIN_ZONE_S)) / 2.0
         return (near + _gaussian(off_s, ROUGH_S)) / 2.0 if self.is_rough else near
 
 
@@ -111,7 +112,7 @@ class ClockPrior:
 
     def weigh(self, offsets_s: Floats, sigma_s: float = 0.0) -> Floats:
         """Log-odds of offsets that are known within a sigma."""
-        odds = np.where(self.is_other_day(offsets_s), WRONG_DATE_ODDS, 1.0)
+        odds = np.where(self.is_other_day(offsets_s), _WRONG_DATE_ODDS, 1.0)
         local = Expectation(Source.FILES, 0.0, _HAND_TAIL_S, is_by_hand=True)
         for step_s, share in _ZONES if self.shown else ():
             off_s = (offsets_s + step_s / 2.0) % step_s - step_s / 2.0
@@ -131,7 +132,7 @@ class ClockPrior:
     def find_refuted(self, offset_s: float) -> Expectation | None:
         """What the user has stated, if this offset does not fit it."""
         for one in (one for one in self.expected if one.source is Source.USER):
-            slack_s = ZONE_STEP_S / 2.0 if one.is_by_hand else 3.0 * (ROUGH_S if one.is_rough else one.sigma_s)
+            slack_s = _WITHIN_ZONE_S if one.is_by_hand else 3.0 * (ROUGH_S if one.is_rough else one.sigma_s)
             return one if abs(offset_s - one.offset_s) > slack_s else None
         return None
 

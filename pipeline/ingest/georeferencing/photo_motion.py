@@ -162,7 +162,7 @@ def _explain(seen: Floats, logged: Floats, axis: int, least_error: float) -> tup
 
     Mount and gimbal may be unknown, so it may follow none of the logged axes, the same one, or a mixture of all.
     """
-    known = np.isfinite(logged).all(axis=2)
+    known = np.isfinite(logged.sum(axis=2))
     terms = np.concatenate([np.ones((*known.shape, 1)), np.nan_to_num(logged)], axis=2)
     values = np.broadcast_to(seen[:, axis], known.shape)
     models = (values, terms[..., :1]), (values - terms[..., 1 + axis], terms[..., :1]), (values, terms)

@@ -52,12 +52,17 @@ def test_wrong_tags_drop_out(seed):
 
 
 @pytest.mark.slow
-def test_the_small_turns_overrule_a_wrong_date_and_a_wrong_offset():
+def test_the_small_turns_overrule_a_wrong_offset():
+    found = georeference_card(replace(Card.draw(5, "bare", [], "strip"), clock_offset_s=12.3)).georeferenced
+    assert "ingest.clock_offset_s=12.3 does not fit, and is not used" in " ".join(found.notes)
+
+
+@pytest.mark.slow
+def test_only_the_user_overrules_a_plausible_date():
     card = Card.draw(5, "bare", [], "strip")
     card.photos = [replace(one, time=one.time - timedelta(days=40)) for one in card.photos]
-    assert measure_time_errors_s(card).max() < 0.01
-    found = georeference_card(replace(card, clock_offset_s=12.3)).georeferenced
-    assert "ingest.clock_offset_s=12.3 does not fit, and is not used" in " ".join(found.notes)
+    outcome = judge_card(card)
+    assert (outcome.hints, outcome.right) == (1, outcome.exposures), outcome
 
 
 @pytest.mark.slow

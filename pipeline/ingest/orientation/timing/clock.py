@@ -42,11 +42,11 @@ def measure_steps(
     tried = [(linked[later], linked[earlier]) for earlier, later in steps if {earlier, later} <= linked.keys()]
     link = partial(link_photos, work.cache, SMALL_FEATURES, options=rules)
     for one in (one for shard in work.map(link, tried, shard=_SHARD, label="clock") for one in shard):
-        steps[photos[one.src].location, photos[one.ref].location] = read_step(one)
+        steps[photos[one.src].location, photos[one.ref].location] = _read_step(one)
     return steps
 
 
-def read_step(link: Link) -> Step:
+def _read_step(link: Link) -> Step:
     """Flat ground fits two poses. The false one turns by the angle of the parallax, so the smaller turn counts."""
     pose = max(filter(None, [link, link.twin]), key=lambda one: np.trace(one.ref_from_src))
     return Step(vector_from_rotation(pose.ref_from_src), pose.direction, max(abs(pose.spread), _SHORTEST))

@@ -22,14 +22,10 @@ from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.geometry.rotations import vector_from_rotation
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.camera_pose import LoggedTrack
-from epitransfer.pipeline.ingest.georeferencing.clock_choice import weigh_against_repeat
-from epitransfer.pipeline.ingest.georeferencing.clock_priors import WRONG_DATE_ODDS
 from epitransfer.pipeline.ingest.georeferencing.clock_scores import LOG_LAG_S, MARGIN
 from epitransfer.pipeline.ingest.georeferencing.log_sources import LogSource
-from epitransfer.pipeline.ingest.georeferencing.photo_motion import LoggedPath, Step, weigh_steps
 from epitransfer.pipeline.ingest.orientation.links import Link, LinkedPhoto, link_row, unit_vectors
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
-from epitransfer.pipeline.ingest.orientation.timing.clock import read_step
 from epitransfer.pipeline.inputs.images.reading import stretch_contrast
 from epitransfer.pipeline.inputs.readers.flight_log import NS_PER_S, nearest_index
 from epitransfer.pipeline.inputs.readers.interpolation import find_brackets, interpolate, rotations_at
@@ -72,7 +68,6 @@ class _Steps:
     length: Floats  # (n,) over the distance of the scene
     bend_rad: Floats  # (2, n) from the course of an earlier step; NaN if links between them are missing
     turn_rad: Floats  # (n,) of the camera
-    on_axes: Sequence[Step]
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +106,7 @@ def _align(work: Work, source: LogSource, video: VideoRecording, options: Orient
     elif not spare_s:
         if wrong > options.wrong_video_share:
             raise _mismatch_error(source, moves)
-        _check_date(source, video, steps)
+        _check_date(source, video)
         notes += [f"{moves}: check that they belong to this video"] * is_doubtful
     elif found := _search(steps, video, errors, options):
         timing, sigma_s = found
@@ -124,15 +119,9 @@ def _align(work: Work, source: LogSource, video: VideoRecording, options: Orient
     return _with_timing(source, video, timing or _Timing(), sigma_s * _speed_m_s(track), notes)
 
 
-def _check_date(source: LogSource, video: VideoRecording, steps: _Steps) -> None:
-    """The next clip may have the same length and path. So against the date, only the small turns can speak."""
-    if video.dates_agree is not False:
-        return
-    path = LoggedPath(source.streams)
-    at_s = path.since_start_s(np.rint((video.start_s + steps.time_s) * NS_PER_S).astype(np.int64))
-    at_s = at_s + np.arange(0.0, _LATEST_S, _OFFSET_STEP_S)[:, None, None]
-    sway = weigh_steps(path, steps.on_axes, at_s[..., 0], at_s[..., 1])[0].max()
-    if weigh_against_repeat(np.log(WRONG_DATE_ODDS), sway) < MARGIN:
+def _check_date(source: LogSource, video: VideoRecording) -> None:
+    """The next clip may have the same length and path. So as for photos, no motion outweighs another date."""
+    if video.dates_agree is False:
         created, written = (datetime.fromtimestamp(s, UTC) for s in (video.files[0].created_s, video.subtitles.start_s))
         raise _mismatch_error(
             source,
@@ -230,7 +219,6 @@ def _measure_steps(work: Work, video: VideoRecording, track: LoggedTrack, option
         np.abs([link.spread for link in links]),
         np.arccos(np.clip(cosines, -1.0, 1.0)),
         _angles_rad(np.array([link.ref_from_src for link in links]).reshape(-1, 3, 3)),
-        list(map(read_step, links)),
     )
 
 

@@ -20,6 +20,8 @@ _UNRELATED = 2.5
 _REPEATED = 7.0
 # That flight may be over the same site, and its plan may have each turn. So tags and sway tell only so much.
 _MOST_BY_TAGS, _MOST_BY_SWAY = 6.0, 5.5
+# It would explain why the events of a log do not fit.
+_OTHER_EVENTS = 5.0
 # Offsets agree within the delay of a shutter, or the drift of a camera's clock between two flights.
 _SAME_OFFSET_S = 1.0
 # Two logs of one flight are this close at the same UTC, and this close at the same photo.
@@ -55,6 +57,7 @@ def choose_clock(candidates: Sequence[ClockCandidate]) -> ClockChoice | None:
         rivals = [one for one in others if scores[best] - scores[one] < MARGIN]
         lead = scores[best] - scores[others[0]] if others else np.inf
         over_repeated = _REPEATED + best.clock + min(best.tags, _MOST_BY_TAGS) + min(best.sway, _MOST_BY_SWAY)
+        over_repeated -= _OTHER_EVENTS * bool(best.streams.events and best.match.events is None)
         choice = ClockChoice(best, rivals, lead, min(scores[best] - _UNRELATED, over_repeated))
         # Between the events of one flight, a vaguer time with an honest sigma is better than none.
         spanning = (one for one in ranked if rivals and all(_spans(one, each) for each in (best, *rivals)))

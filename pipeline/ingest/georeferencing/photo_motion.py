@@ -36,6 +36,8 @@ MOST_AGAINST_SWAY = 3.0 * _OWN_SWAY_ODDS
 _SHUTTER_S = 0.3
 # The least errors of the course, rad, and of the logarithm of a step's length. Both change slowly, and so count half.
 _LEAST_COURSE, _LEAST_PACE, _PATH_SHARE = np.radians(1.0), 0.05, 0.5
+# Surveys are alike, so the path of an unrelated one gives these log-odds for each step.
+_ALIKE_ODDS = 0.5
 _HOVER_M = 0.3
 # Inverse variances of a constant, and of the factor of a logged value, which is an element of an unknown mount.
 _CONSTANT_PRECISION, _FACTOR_PRECISION = 0.01, 3.0
@@ -130,7 +132,8 @@ def weigh_steps(path: LoggedPath, steps: Sequence[Step], from_s: Floats, to_s: F
     for axis in range(3):
         way += _explain(np.array([step.course for step in steps]), courses, axis, _LEAST_COURSE)[0]
     way += _explain(np.log([[step.length] for step in steps]), np.log(lengths_m), 0, _LEAST_PACE)[0]
-    return sway, planned + _PATH_SHARE * way
+    by_any_flight = _ALIKE_ODDS * np.isfinite(lengths_m).sum(axis=(1, 2))
+    return sway, planned + np.maximum(_PATH_SHARE * way - by_any_flight, 0.0)
 
 
 def _turn(aims: Floats, others: Floats) -> Floats:
@@ -147,14 +150,12 @@ def _weigh_sway(seen_rad: Floats, logged_rad: Floats, by_shutter_rad: Floats) ->
     sizes_rad = np.linalg.norm([logged_rad, by_shutter_rad], axis=-1)
     logged_size_rad, unrest_rad = np.median(np.nan_to_num(sizes_rad), axis=-1)
     by_mission = _CHANCE_ODDS + _PLANNED_ODDS * np.isfinite(logged_rad[..., 0]).sum(axis=1)
-    sway, planned = np.zeros((2, len(logged_rad)))
-    for axis in range(3):
-        odds, scatter_rad = _explain(seen_rad, logged_rad, axis, _LEAST_TURN_RAD[axis])
-        excess = np.minimum(scatter_rad, logged_size_rad) / np.hypot(_USUAL_TURN_RAD[axis], unrest_rad)
-        against = _OWN_SWAY_ODDS * np.log(np.clip(excess, 1.0, np.e))
-        sway += np.maximum(odds - by_mission, 0.0) - against * np.clip(1.5 - odds / by_mission, 0.0, 1.0)
-        planned += np.minimum(odds, by_mission)
-    return sway, planned
+    explained = [_explain(seen_rad, logged_rad, axis, _LEAST_TURN_RAD[axis]) for axis in range(3)]
+    odds, scatter_rad = np.swapaxes(explained, 0, 1)
+    excess = np.minimum(scatter_rad, logged_size_rad) / np.hypot(_USUAL_TURN_RAD[:, None], unrest_rad)
+    unexplained = np.log(np.clip(excess, 1.0, np.e)) * np.clip(1.5 - odds / by_mission, 0.0, 1.0)
+    unique = np.maximum(odds - by_mission, 0.0).sum(axis=0)
+    return unique - _OWN_SWAY_ODDS * unexplained.sum(axis=0), odds.sum(axis=0) - unique
 
 
 def _explain(seen: Floats, logged: Floats, axis: int, least_error: float) -> tuple[Floats, Floats]:

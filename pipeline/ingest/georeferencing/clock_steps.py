@@ -20,7 +20,7 @@ from epitransfer.pipeline.ingest.georeferencing.camera_clock import (
     photo_times,
     read_counter,
 )
-from epitransfer.pipeline.ingest.georeferencing.clock_choice import has_same_offset
+from epitransfer.pipeline.ingest.georeferencing.clock_choice import ClockChoice, has_same_offset
 from epitransfer.pipeline.ingest.georeferencing.clock_priors import Expectation
 from epitransfer.pipeline.ingest.georeferencing.clock_scores import MARGIN, ClockCandidate
 from epitransfer.pipeline.ingest.georeferencing.exposure_alignment import FEWEST_MATCHES
@@ -75,15 +75,15 @@ def _count_further(one: PhotoRecord, other: PhotoRecord) -> int:
     return further if abs(further) <= _FARTHEST_NUMBER else 0
 
 
-def find_clock_step(photos: PhotoTimes, whole: ClockCandidate, search: _Search) -> int | None:
+def find_clock_step(photos: PhotoTimes, choice: ClockChoice, search: _Search) -> int | None:
     """The first photo after the step, if two offsets score clearly better than the best one for all photos."""
-    match = whole.match
+    whole, match = choice.best, choice.best.match
     has_event = match.event >= 0
     n_spare = len(match.events.time_ns) - has_event.sum() if match.events else 0
     n_astray = np.sum(~has_event & (whole.covers | (n_spare >= FEWEST_MATCHES)))
     if photos.from_log or photos.from_marks or match.evidence is ClockEvidence.SAME_CLOCK or n_astray < 2:
         return None
-    scores = {cut: _score_cut(photos, cut, whole, search) for cut in _list_cuts(photos, has_event)}
+    scores = {cut: _score_cut(photos, cut, choice, search) for cut in _list_cuts(photos, has_event)}
     return max((cut for cut in scores if scores[cut] > whole.score + MARGIN), key=scores.__getitem__, default=None)
 
 
@@ -98,14 +98,14 @@ def _list_cuts(photos: PhotoTimes, has_event: Bools) -> set[int]:
     return {int(cut) for cut in cuts if FEWEST_MATCHES <= cut <= len(has_event) - FEWEST_MATCHES}
 
 
-def _score_cut(photos: PhotoTimes, cut: int, whole: ClockCandidate, search: _Search) -> float:
+def _score_cut(photos: PhotoTimes, cut: int, choice: ClockChoice, search: _Search) -> float:
     """Of the best candidates of both sides together; -inf unless these need a step."""
     sides = [photo_times(side) for side in (photos.records[:cut], photos.records[cut:])]
-    is_before, is_after = whole.covers[cut - 1 : cut + 1]
+    is_before, is_after = choice.best.covers[cut - 1 : cut + 1] | (not choice.is_clear)
     if not (is_before or is_after):
         return -np.inf
     # The photos of another flight, which are not in this log anyway, get their turn later.
-    only = None if is_before and is_after else whole.streams
+    only = None if is_before and is_after else choice.best.streams
     before, after = ([one for one in search(side, only) if not one.match.is_guess] for side in sides)
 
     def score(pair: tuple[ClockCandidate, ClockCandidate]) -> float:

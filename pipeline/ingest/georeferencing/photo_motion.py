@@ -132,7 +132,7 @@ def weigh_steps(path: LoggedPath, steps: Sequence[Step], from_s: Floats, to_s: F
     for axis in range(3):
         way += _explain(np.array([step.course for step in steps]), courses, axis, _LEAST_COURSE)[0]
     way += _explain(np.log([[step.length] for step in steps]), np.log(lengths_m), 0, _LEAST_PACE)[0]
-    by_any_flight = _ALIKE_ODDS * np.isfinite(lengths_m).sum(axis=(1, 2))
+    by_any_flight = _CHANCE_ODDS + _ALIKE_ODDS * np.isfinite(lengths_m).sum(axis=(1, 2))
     return sway, planned + np.maximum(_PATH_SHARE * way - by_any_flight, 0.0)
 
 

@@ -196,7 +196,7 @@ class GeoreferencedPhotos:
             choice = choose_clock(candidates)
             self._ask_for_steps(photos, choice)
             self._note_refusals(photos, logs, candidates, prior)
-            if choice and not self.unmeasured and (cut := find_clock_step(photos, choice.best, search)):
+            if choice and not self.unmeasured and (cut := find_clock_step(photos, choice, search)):
                 self._assign_around_step(clock, photos, cut)
                 return
             if choice is None or not choice.is_clear:

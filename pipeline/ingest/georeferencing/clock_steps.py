@@ -26,7 +26,7 @@ from epitransfer.pipeline.ingest.georeferencing.clock_scores import MARGIN, Cloc
 from epitransfer.pipeline.ingest.georeferencing.exposure_alignment import FEWEST_MATCHES
 from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams
 from epitransfer.pipeline.ingest.georeferencing.sorties import LAST_NUMBER
-from epitransfer.pipeline.inputs.readers.flight_log import ExposureStream
+from epitransfer.pipeline.inputs.readers.flight_log import NS_PER_S, ExposureStream, nearest_index
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
 
 # Log-odds that a clock was set between two given photos, and that the counter tells how many events lie between them.
@@ -83,6 +83,9 @@ def find_clock_step(photos: PhotoTimes, choice: ClockChoice, search: _Search) ->
     n_astray = np.sum(~has_event & (whole.covers | (n_spare >= FEWEST_MATCHES)))
     if photos.from_log or photos.from_marks or match.evidence is ClockEvidence.SAME_CLOCK or n_astray < 2:
         return None
+    if match.events is None and whole.streams.events:
+        # The events may fit too few of the photos to be proposed.
+        has_event = nearest_index(whole.streams.events[0].time_ns, match.log_ns, NS_PER_S) >= 0
     scores = {cut: _score_cut(photos, cut, choice, search) for cut in _list_cuts(photos, has_event)}
     return max((cut for cut in scores if scores[cut] > whole.score + MARGIN), key=scores.__getitem__, default=None)
 

@@ -46,7 +46,13 @@ from epitransfer.pipeline.ingest.georeferencing.offer_checks import check_offers
 from epitransfer.pipeline.ingest.georeferencing.offers import Offer, offer_mark, offer_rows, offer_track
 from epitransfer.pipeline.ingest.georeferencing.photo_motion import MOST_AGAINST_SWAY, LoggedPath, Steps
 from epitransfer.pipeline.ingest.georeferencing.pose_choice import PoseChoice, build_record, choose_poses
-from epitransfer.pipeline.ingest.georeferencing.sorties import Sortie, SortieRule, find_sorties, number_photos
+from epitransfer.pipeline.ingest.georeferencing.sorties import (
+    Sortie,
+    SortieRule,
+    find_sorties,
+    number_photos,
+    split_at_pauses,
+)
 from epitransfer.pipeline.ingest.georeferencing.stale_tags import (
     drop_first_fix,
     drop_position,
@@ -152,7 +158,20 @@ class GeoreferencedPhotos:
         if not all(timed):
             # The times of marks and lists are not on the clock of the camera.
             records = [replace(one, time=self.as_read[one.location].time or one.time) for one in records]
-        self.sorties = find_sorties(records, rule)
+        self._number(find_sorties(records, rule))
+
+    def split_sorties(self) -> None:
+        """Once the logs have given all photos of a sortie their times, these show its landings."""
+        logged = {one.photo.location: one.time.time for one in self.choices if one.time.place_timing}
+        found = []
+        for sortie in self.sorties:
+            time_s = [time.timestamp() for one in sortie.photos if (time := logged.get(one.location))]
+            found += split_at_pauses(sortie, np.array(time_s)) if len(time_s) == len(sortie.photos) else [sortie]
+        if len(found) > len(self.sorties):
+            self._number(found)
+
+    def _number(self, sorties: Sequence[Sortie]) -> None:
+        self.sorties = sorties
         self.as_read = {one.location: one for one in number_photos(list(self.as_read.values()), self.sorties)}
         self._choose()
 
@@ -398,6 +417,8 @@ def georeference(
     # The times of many photos are the surest, and may decide those of a few.
     for clock, group in sorted(photos.list_clocks(), key=lambda clock: -len(clock[1])):
         photos.assign_by_clock(clock, group)
+    if sortie_rule == "auto":
+        photos.split_sorties()
     photos.mark_unnamed()
     choices = [one for one in photos.choices if not one.photo.image_problem]
     photos.notes |= dict.fromkeys(check_offers(choices))

@@ -67,6 +67,13 @@ def find_sorties(photos: Sequence[PhotoRecord], rule: SortieRule = "auto") -> li
     return sorted(sorties, key=lambda sortie: _rank_by_time(sortie.photos[0]))
 
 
+def split_at_pauses(sortie: Sortie, time_s: Floats) -> list[Sortie]:
+    """By better times (n,) of its photos. A clock that starts again with each battery may have hidden a landing."""
+    order = np.argsort(time_s, kind="stable")
+    takeoffs = np.split(order, np.flatnonzero(np.diff(time_s[order]) > LONGEST_PAUSE_S) + 1)
+    return [replace(sortie, photos=[sortie.photos[row] for row in sorted(rows)]) for rows in takeoffs]
+
+
 def number_photos(photos: Sequence[PhotoRecord], sorties: Sequence[Sortie]) -> list[PhotoRecord]:
     """The photos with the numbers of their sorties, from 1, and of their camera bodies."""
     numbers = {photo.location: (k, sortie.camera) for k, sortie in enumerate(sorties, 1) for photo in sortie.photos}

@@ -98,3 +98,12 @@ def test_a_camera_on_a_gimbal_does_not_get_the_attitudes_of_its_vehicle(monkeypa
     outcome = judge_card(Card.draw(1, "bare", ["no mount"], "grid"))
     assert (outcome.hints, outcome.right) == (0, outcome.exposures), outcome
     assert "fixed to its vehicle" not in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [14171, 14299, 20110])
+def test_two_flights_that_a_restarted_clock_joins_get_a_log_and_a_sortie_each(seed):
+    card = Card.draw(seed).add_mishap(seed)
+    assert "clock restarts" in card.events
+    outcome = judge_card(card)
+    assert (outcome.hints, outcome.blended, outcome.right) == (0, 0, outcome.exposures), outcome

@@ -92,6 +92,7 @@ class ClockSearch:
     photos: PhotoTimes
     path: LoggedPath
     prior: ClockPrior
+    counted: Expectation | None  # By the running numbers. These tell events, and so count only where events fit
     steps: Steps
 
     def list_candidates(self, stated_s: float | None) -> list[ClockCandidate]:
@@ -99,7 +100,8 @@ class ClockSearch:
         photos, streams = self.photos, self.path.streams
         if exact := match_same_clock(photos, streams, stated_s):
             return [self._score(exact, _EVENT_WIDTH_S)]
-        by_events = match_events(photos, streams)
+        near_s = [self.counted.offset_s] if self.counted else []
+        by_events = match_events(photos, streams, near_s)
         found = [self._score(match, _EVENT_WIDTH_S) for match in by_events]
         rivals = (one for one in by_events[1:] if one.events is by_events[0].events)
         has_rival = any(one.event_odds > by_events[0].event_odds - 2.0 * MARGIN for one in rivals)
@@ -109,7 +111,7 @@ class ClockSearch:
         peaks = [self._score(*peak) for rows in photos.list_stretches() for peak in self._scan(rows)]
         if len(by_events) > _MOST_PEAKS and peaks:
             # Regular events fit more offsets than were proposed.
-            near_s = [one.match.offset_s for one in sorted(peaks, key=lambda one: -one.score)[:FEWEST_MATCHES]]
+            near_s += [one.match.offset_s for one in sorted(peaks, key=lambda one: -one.score)[:FEWEST_MATCHES]]
             found = [self._score(match, _EVENT_WIDTH_S) for match in match_events(photos, streams, near_s)]
         return found + peaks
 
@@ -118,7 +120,8 @@ class ClockSearch:
         streams, at_s = self.path.streams, self.path.since_start_s(match.log_ns)
         covered = find_covered(streams, match.log_ns)
         has_events = match.evidence >= ClockEvidence.EVENTS
-        clock = self.prior.weigh(np.array([match.offset_s]), has_events * match.offset_sigma_s)[0]
+        prior = self.prior.add(self.counted) if has_events else self.prior
+        clock = prior.weigh(np.array([match.offset_s]), has_events * match.offset_sigma_s)[0]
         mission = np.log(width_s) + (match.event_odds if has_events else _OTHER_EVENTS * bool(streams.events))
         sway, distances_m = 0.0, [np.empty((len(_TAG_AGES_S), 0))]
         for rows in (rows for rows in self.photos.list_stretches() if covered[rows].any()):

@@ -116,7 +116,8 @@ def _score_cut(photos: PhotoTimes, cut: int, choice: ClockChoice, search: _Searc
         total = one.score + other.score - min(one.clock, other.clock)
         if has_same_offset(one, other):
             return total - _STEP_ODDS
-        if one.streams is other.streams and one.match.log_ns[-1] >= other.match.log_ns[0]:
+        (first_ns, last_ns), (other_first_ns, other_last_ns) = (each.match.log_ns[[0, -1]] for each in pair)
+        if one.streams is other.streams and first_ns <= other_last_ns and other_first_ns <= last_ns:
             return -np.inf
         counted = CountedEvent.list_ends(sides[0], one.streams, one.match)
         if expected := predict_offset(sides[1], other.streams, counted[-1:]):

@@ -38,6 +38,7 @@ from epitransfer.pipeline.ingest.georeferencing.clock_scores import (
     list_pairs,
 )
 from epitransfer.pipeline.ingest.georeferencing.clock_steps import CountedEvent, find_clock_step, predict_offset
+from epitransfer.pipeline.ingest.georeferencing.exposure_alignment import FEWEST_MATCHES
 from epitransfer.pipeline.ingest.georeferencing.exposure_marks import apply_mark
 from epitransfer.pipeline.ingest.georeferencing.lever_arms import PositionsOf
 from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams, select_gimbal
@@ -248,8 +249,12 @@ class GeoreferencedPhotos:
     ) -> list[ClockCandidate]:
         found = []
         for path in (path for path in paths if only is None or path.streams is only):
-            own = prior.add(predict_offset(photos, path.streams, self._counted)) if path.streams.clock else ClockPrior()
-            found += ClockSearch(photos, path, own, self.steps or {}).list_candidates(stated_s)
+            counted = predict_offset(photos, path.streams, self._counted)
+            own = prior if path.streams.clock else ClockPrior()
+            if len(photos.records) < FEWEST_MATCHES:
+                # So few photos have no intervals that could confirm their counter.
+                own, counted = own.add(counted), None
+            found += ClockSearch(photos, path, own, counted, self.steps or {}).list_candidates(stated_s)
         return found
 
     def _note_refusals(

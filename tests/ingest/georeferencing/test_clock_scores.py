@@ -101,6 +101,15 @@ def test_a_camera_on_a_gimbal_does_not_get_the_attitudes_of_its_vehicle(monkeypa
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed", [15107, 15186], ids=["two drones in one folder", "set back by an hour, with wrong tags"]
+)
+def test_no_photo_is_wrong_where_the_order_of_a_card_misleads(seed):
+    outcome = judge_card(Card.draw(seed).add_mishap(seed))
+    assert (outcome.refusal, outcome.wrong) == ("", 0), outcome
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [14171, 14299, 20110])
 def test_two_flights_that_a_restarted_clock_joins_get_a_log_and_a_sortie_each(seed):
     card = Card.draw(seed).add_mishap(seed)

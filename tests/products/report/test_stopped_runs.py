@@ -39,14 +39,16 @@ def hide_the_ground(photos, folder):
     for seed, file in enumerate(sorted(photos.glob("*.JPG"))):
         with Image.open(file) as photo:
             noise = np.random.default_rng(seed).integers(100, 140, (photo.height, photo.width, 3), np.uint8)
-            Image.fromarray(noise).save(folder / file.name, exif=photo.info["exif"], xmp=photo.info["xmp"])
+            Image.fromarray(noise).save(folder / file.name, exif=photo.info["exif"], xmp=photo.info.get("xmp"))
     return folder
 
 
 @pytest.fixture
 def wrong_clock(small_flight, tmp_path):
-    workflow = small_flight / "workflow_bin.toml"
-    return stop(tmp_path / "run", workflow, "--set", "ingest.clock_offset_s=7200", code="E-CLOCK-02")
+    """Photos that show their motion would overrule the offset."""
+    photos = hide_the_ground(small_flight / "bare", tmp_path / "photos")
+    settings = "--set", f"ingest.photos={photos}", "--set", "ingest.clock_offset_s=7200"
+    return stop(tmp_path / "run", small_flight / "workflow_bin.toml", *settings, code="E-CLOCK-02")
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter, defaultdict
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import cache
 from unittest import mock
@@ -77,7 +77,9 @@ def judge_card(card):
             continue
         if angles := re.search(r"yaw_deg=(\S+), pitch_deg=(\S+), roll_deg=(\S+),", " ".join(warnings)):
             mounted = replace(card, mount=Mount(tuple(np.radians(list(map(float, angles.groups()))).tolist())))
-            return max(outcome, _map_card(mounted, hints)[0], key=lambda one: one.wrong)
+            # A stop is no worse.
+            with suppress(EpiTransferError):
+                return max(outcome, _map_card(mounted, hints)[0], key=lambda one: one.wrong)
         return outcome
     return Outcome(hints, refusal)
 

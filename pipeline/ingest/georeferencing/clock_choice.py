@@ -57,7 +57,7 @@ def choose_clock(candidates: Sequence[ClockCandidate]) -> ClockChoice | None:
         rivals = [one for one in others if scores[best] - scores[one] < MARGIN]
         lead = scores[best] - scores[others[0]] if others else np.inf
         over_repeated = _REPEATED + best.clock + min(best.tags, _MOST_BY_TAGS) + min(best.sway, _MOST_BY_SWAY)
-        over_repeated -= _OTHER_EVENTS * bool(best.streams.events and best.match.events is None)
+        over_repeated -= _OTHER_EVENTS * best.misses_events
         choice = ClockChoice(best, rivals, lead, min(scores[best] - _UNRELATED, over_repeated))
         # Between the events of one flight, a vaguer time with an honest sigma is better than none.
         spanning = (one for one in ranked if rivals and all(_spans(one, each) for each in (best, *rivals)))

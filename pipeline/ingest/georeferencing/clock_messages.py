@@ -39,8 +39,8 @@ class OpenClock:
         if choice.lead_over_none < MARGIN and (against or not (choice.rivals or best.match.is_guess)):
             is_likely = choice.lead_over_none >= 0.0
             remedy = f"give the log of this flight. If this is the one, {measure}"
-            if is_likely and not (choice.rivals or best.match.is_guess) and (setting := _suggest_setting(best, prior)):
-                remedy = f"give the log of this flight; or, {setting}"
+            if is_likely and best.streams.clock and not (choice.rivals or best.match.is_guess):
+                remedy = f"give the log of this flight; or, {_suggest_setting(best, prior)}"
             likeliest = f"{best.log_name} {'may be' if is_likely else 'is probably'} of another flight"
             return cls(likeliest, "; ".join([*against, fits] if is_likely else against), remedy)
         if len({one.streams.log.location for one in fitting}) > 1:
@@ -73,15 +73,14 @@ class OpenClock:
 
 
 def _suggest_setting(best: ClockCandidate, prior: ClockPrior) -> str:
-    """Only if nothing but a date or the user's offset speaks against the candidate."""
+    """It can only be pasted if nothing but a date or the user's offset speaks against the candidate."""
     offset_s = best.match.offset_s
-    if min(best.tags, best.sway) < 0.0 or best.streams.clock is None:
-        return ""
-    if prior.find_refuted(offset_s):
+    is_plain = min(best.tags, best.sway) >= 0.0
+    if is_plain and prior.find_refuted(offset_s):
         return "if your offset is wrong: --set ingest.clock_offset_s=auto"
-    if prior.is_other_day(offset_s):
+    if is_plain and prior.is_other_day(offset_s):
         return f"if the date of the camera is wrong: --set ingest.clock_offset_s={offset_s:.2f}"
-    return ""
+    return "if you are sure that this is the one, give that offset as ingest.clock_offset_s"
 
 
 def _list_offsets(fitting: Sequence[ClockCandidate]) -> str:
@@ -99,9 +98,11 @@ def _list_objections(photos: PhotoTimes, one: ClockCandidate, prior: ClockPrior)
     stated = prior.find_refuted(match.offset_s) if one.streams.clock else None
     days = pluralize(round(abs(match.offset_s) / 86_400.0), "day")
     apart = f"{one.tags_apart_m / 1000.0:.0f} km" if one.tags_apart_m > 10_000.0 else f"{one.tags_apart_m:.0f} m"
+    is_unset = one.streams.clock and prior.is_far(match.offset_s) and not prior.is_other_day(match.offset_s)
     objections = {
+        "the clock was never set": is_unset,
         f"the log is {days} from the {photos.what}": one.streams.clock and prior.is_other_day(match.offset_s),
-        "its camera events do not fit": one.streams.events and match.events is None,
+        "its camera events do not fit": one.misses_events,
         f"the position tags are {apart} from it": one.tags < 0.0,
         f"the small turns of the {photos.what} are not those in the log": one.sway < 0.0,
         f"ingest.clock_offset_s={stated.offset_s if stated else 0.0:g} does not fit": stated,
@@ -116,7 +117,7 @@ def describe_doubt(photos: PhotoTimes, used: ClockCandidate, prior: ClockPrior) 
         return f"ingest.clock_offset_s={stated.offset_s:g} does not fit, and is not used: remove it"
     if match.evidence >= ClockEvidence.EVENTS or (photos.from_log and not photos.from_video_date):
         return ""
-    if used.streams.events and not photos.from_log:
+    if used.misses_events:
         return "the camera events in the log do not confirm that: check that the log is that of this flight"
     if match.evidence is ClockEvidence.POSITIONS:
         late = "only the positions in the photos show that, and they may be late"

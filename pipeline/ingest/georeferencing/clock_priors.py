@@ -22,6 +22,8 @@ _ANY_ZONE_S, _PLAUSIBLE_S = 15.0 * _HOUR_S, 3.0 * 365.0 * 24.0 * _HOUR_S
 # Odds count against a clock that shows any time of its day. A density, 1/s, times this span gives them.
 _SPAN_S = 100.0 * _HOUR_S
 _WRONG_DATE_ODDS = 0.002
+# A clock that was never set fits the log of any day. So tags or small turns must add a little.
+_UNSET_ODDS = 0.3
 # The shares of whole hours and of their quarters, for each of them, among clocks that show a local time.
 _ZONES = ((_HOUR_S, 0.02), (ZONE_STEP_S, 0.001))
 # Half of the clocks that are set by hand are right within a few seconds. The errors of the others have long tails.
@@ -96,15 +98,16 @@ class ClockPrior:
 
     expected: tuple[Expectation, ...] = ()  # The most trusted comes last
     shown: datetime | None = None  # By the camera; None if the offset may be any
+    is_tested: bool = True  # Whether the photos can be compared. If not, they are expected to confirm an unset clock
 
     @classmethod
-    def of(cls, photos: PhotoTimes, stated_s: float | None) -> ClockPrior:
+    def of(cls, photos: PhotoTimes, stated_s: float | None, *, is_tested: bool) -> ClockPrior:
         """By the files and the user. Neither says anything of a clock that counts from the start of a video."""
         if photos.from_log and not photos.is_utc:
             return cls()
         expected = [Expectation.of_files(photos)] if photos.is_utc else []
         expected += [] if stated_s is None else [Expectation.of_user(photos, stated_s)]
-        return cls(tuple(expected), datetime.fromtimestamp(int(photos.time_ns[0]) / 1e9, UTC))
+        return cls(tuple(expected), datetime.fromtimestamp(int(photos.time_ns[0]) / 1e9, UTC), is_tested)
 
     def add(self, known: Expectation | None) -> ClockPrior:
         """With what another flight has shown."""
@@ -112,7 +115,8 @@ class ClockPrior:
 
     def weigh(self, offsets_s: Floats, sigma_s: float = 0.0) -> Floats:
         """Log-odds of offsets that are known within a sigma."""
-        odds = np.where(self.is_other_day(offsets_s), _WRONG_DATE_ODDS, 1.0)
+        odds = np.where(self.is_far(offsets_s) & self.is_tested, _UNSET_ODDS, 1.0)
+        odds[self.is_other_day(offsets_s)] = _WRONG_DATE_ODDS
         local = Expectation(Source.FILES, 0.0, _HAND_TAIL_S, is_by_hand=True)
         for step_s, share in _ZONES if self.shown else ():
             off_s = (offsets_s + step_s / 2.0) % step_s - step_s / 2.0
@@ -122,12 +126,16 @@ class ClockPrior:
             odds += _SPAN_S * one.find_density(offsets_s, sigma_s)
         return np.asarray(np.log(odds))
 
+    def is_far(self, offsets_s: Floats | float) -> Bools:
+        """Whether no time zone explains the date of the camera."""
+        return np.asarray((np.abs(offsets_s) > _ANY_ZONE_S) & (self.shown is not None))
+
     def is_other_day(self, offsets_s: Floats | float) -> Bools:
         """Whether the camera has a plausible date, which no time zone makes that of the log."""
         # A clock that was never set starts on a first of January before the flight.
         is_reset = self.shown is not None and (self.shown.month, self.shown.day) == (1, 1)
         is_plausible = (np.abs(offsets_s) < _PLAUSIBLE_S) & ~(np.greater(offsets_s, 0.0) & is_reset)
-        return np.asarray(is_plausible & (np.abs(offsets_s) > _ANY_ZONE_S) & (self.shown is not None))
+        return np.asarray(is_plausible & self.is_far(offsets_s))
 
     def find_refuted(self, offset_s: float) -> Expectation | None:
         """What the user has stated, if this offset does not fit it."""

@@ -24,6 +24,7 @@ from epitransfer.pipeline.ingest.georeferencing.photo_motion import (
     weigh_steps,
     weigh_tags,
 )
+from epitransfer.pipeline.inputs.readers.flight_log import nearest_index
 
 MARGIN = 6.5
 """The best explanation must lead each other one by this much, log-odds."""
@@ -58,6 +59,7 @@ class ClockCandidate:
     sway: float = 0.0
     mission: float = 0.0  # By events and path, which a repeated flight would fit as well
     tags_apart_m: float = np.nan  # The median
+    misses_events: bool = False  # Whether the log has camera events that do not fit these photos
 
     @property
     def score(self) -> float:
@@ -68,6 +70,15 @@ class ClockCandidate:
     def covers(self) -> Bools:
         """(n,) which photos are within the log."""
         return find_covered(self.streams, self.match.log_ns)
+
+    @property
+    def strays(self) -> Bools:
+        """(n,) photos without an event that are nearer to one outside of the log than to one with an event."""
+        has_event, log_ns = self.match.event >= 0, self.match.log_ns
+        known = np.flatnonzero(has_event | ~self.covers)
+        if not has_event.any():
+            return has_event
+        return self.covers & ~has_event[known[nearest_index(log_ns[known], log_ns)]]
 
     @property
     def log_name(self) -> str:
@@ -94,6 +105,11 @@ class ClockSearch:
     prior: ClockPrior
     counted: Expectation | None  # By the running numbers. These tell events, and so count only where events fit
     steps: Steps
+
+    @property
+    def _expects_events(self) -> bool:
+        """The frames of a video or a bag have none, whatever else the log has triggered."""
+        return bool(self.path.streams.events) and not self.photos.from_log
 
     def list_candidates(self, stated_s: float | None) -> list[ClockCandidate]:
         """What each source proposes, with its score."""
@@ -122,7 +138,8 @@ class ClockSearch:
         has_events = match.evidence >= ClockEvidence.EVENTS
         prior = self.prior.add(self.counted) if has_events else self.prior
         clock = prior.weigh(np.array([match.offset_s]), has_events * match.offset_sigma_s)[0]
-        mission = np.log(width_s) + (match.event_odds if has_events else _OTHER_EVENTS * bool(streams.events))
+        misses_events = self._expects_events and not has_events
+        mission = np.log(width_s) + match.event_odds + _OTHER_EVENTS * misses_events
         sway, distances_m = 0.0, [np.empty((len(_TAG_AGES_S), 0))]
         for rows in (rows for rows in self.photos.list_stretches() if covered[rows].any()):
             distances_m.append(self._measure_tags(rows[covered[rows]], at_s, -_TAG_AGES_S * has_events))
@@ -134,7 +151,7 @@ class ClockSearch:
         median_m = float(np.nanmedian(apart_m[0])) if np.isfinite(apart_m[0]).any() else np.nan
         is_drone = any(one.position and not one.has_plain_gnss for one in self.photos.records)
         tags = max(weigh_tags(apart_m).max(), _WRONG_DRONE if is_drone and median_m > _ANY_DATUM_M else _WRONG_TAGS)
-        return ClockCandidate(streams, match, float(clock), float(tags), float(sway), float(mission), median_m)
+        return ClockCandidate(streams, match, clock, tags, sway, mission, median_m, misses_events)
 
     def _measure_tags(self, rows: Ints, at_s: Floats, shifts_s: Floats) -> Floats:
         tagged = _spread(rows[[self.photos.records[row].position is not None for row in rows]], _MOST_TAGS)
@@ -199,6 +216,9 @@ class ClockSearch:
         match = self._shift(expected.offset_s, float(np.hypot(expected.sigma_s, clock.sigma_s if clock else 0.0)))
         kind = f" ({self.photos.records[0].time_source})" * (expected.source is Source.FILES)
         match = replace(match, method=expected.source.value + kind)
+        if expected.source is Source.OTHER_LOG and self._expects_events and len(match.log_ns) >= FEWEST_MATCHES:
+            # Its events would fit, if this were not the log of another drone that flew at that time.
+            return replace(match, is_guess=True)
         if not self._goes_one_way(match):
             return match
         return replace(match, is_guess=expected.is_by_hand, hidden_s=ROUGH_S * expected.is_rough)

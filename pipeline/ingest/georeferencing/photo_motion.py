@@ -27,6 +27,8 @@ _FEWEST_STEPS = 4
 _LARGEST_SWAY_RAD = np.radians(15.0)
 # Small turns may be partly planned too. They then give these log-odds for each step, and chance adds some to an axis.
 _PLANNED_ODDS, _CHANCE_ODDS = 0.5, 2.5
+# Two flights of one mission may repeat their turns this closely.
+_REPEATED_TURN_RAD = np.radians(0.7)
 # The least errors of a turn about the camera's three axes, and the largest that are usual under the right log.
 _LEAST_TURN_RAD, _USUAL_TURN_RAD = np.radians([0.3, 0.3, 0.15]), np.radians([1.2, 1.2, 0.5])
 # Log-odds against a camera that sways on its own about one axis, and about all.
@@ -149,12 +151,15 @@ def _weigh_sway(seen_rad: Floats, logged_rad: Floats, by_shutter_rad: Floats) ->
     """
     sizes_rad = np.linalg.norm([logged_rad, by_shutter_rad], axis=-1)
     logged_size_rad, unrest_rad = np.median(np.nan_to_num(sizes_rad), axis=-1)
-    by_mission = _CHANCE_ODDS + _PLANNED_ODDS * np.isfinite(logged_rad[..., 0]).sum(axis=1)
+    n_steps = np.isfinite(logged_rad[..., 0]).sum(axis=1)
+    by_mission = _CHANCE_ODDS + _PLANNED_ODDS * n_steps
     explained = [_explain(seen_rad, logged_rad, axis, _LEAST_TURN_RAD[axis]) for axis in range(3)]
     odds, scatter_rad = np.swapaxes(explained, 0, 1)
     excess = np.minimum(scatter_rad, logged_size_rad) / np.hypot(_USUAL_TURN_RAD[:, None], unrest_rad)
     unexplained = np.log(np.clip(excess, 1.0, np.e)) * np.clip(1.5 - odds / by_mission, 0.0, 1.0)
-    unique = np.maximum(odds - by_mission, 0.0).sum(axis=0)
+    # A wing sways much, and mostly alike in each flight. Only a fit that is closer than that tells them apart.
+    by_wing = n_steps * np.log(np.maximum(scatter_rad / _REPEATED_TURN_RAD, 1.0))
+    unique = np.maximum(odds - np.maximum(by_mission, by_wing), 0.0).sum(axis=0)
     return unique - _OWN_SWAY_ODDS * unexplained.sum(axis=0), odds.sum(axis=0) - unique
 
 

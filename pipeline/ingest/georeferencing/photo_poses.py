@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import compress
 from pathlib import PurePosixPath
 from typing import Any
 
@@ -208,7 +209,7 @@ class GeoreferencedPhotos:
         while waiting and paths:
             photos = self._times(waiting)
             logs = [path.streams for path in paths]
-            prior = ClockPrior.of(photos, stated_s)
+            prior = ClockPrior.of(photos, stated_s, is_tested=self.steps is not None)
             if known:
                 prior = prior.add(Expectation.of_other_log(known[0], np.abs(photos.time_ns - known[1]).max() / 1e9))
             search = partial(self._list_candidates, paths, prior, stated_s)
@@ -232,7 +233,7 @@ class GeoreferencedPhotos:
             chosen = list_logs_of_flight(best, candidates, logs)
             waiting = self._assign_flight(clock, photos, chosen, describe_doubt(photos, best, prior))
             if best.tags < 0.0:
-                self._drop_tags([one.location for one, is_in in zip(photos.records, best.covers, strict=True) if is_in])
+                self._drop_tags([one.location for one in compress(photos.records, best.covers)])
             paths = [path for path in paths if all(path.streams is not one.streams for one in chosen)]
             reason = "no log covers its time"
         for record in waiting:
@@ -318,6 +319,7 @@ class GeoreferencedPhotos:
     ) -> list[PhotoRecord]:
         """Takes the offers of each log of one flight; returns the photos that none of them covers."""
         names = [record.location for record in photos.records]
+        strays = set(compress(names, chosen[0].strays))
         covered = set[str]()
         for one in chosen:
             streams, match = one.streams, replace(one.match, note=doubt)
@@ -335,7 +337,7 @@ class GeoreferencedPhotos:
                 for kind, texts in zip(("photos", "triggers"), find_unmatched_exposures(photos, match), strict=True):
                     self.unmatched_exposures[kind] += texts
             self._counted += CountedEvent.list_ends(photos, streams, match)
-            covered |= self._take_offers(names, streams, match, "log clock")
+            covered |= self._take_offers(names, streams, match, "log clock", strays)
         return [record for record in photos.records if record.location not in covered]
 
     def mark_unnamed(self) -> None:
@@ -362,9 +364,17 @@ class GeoreferencedPhotos:
         """The log that an image comes from."""
         return self.logs[self.stamps[image.location].log_index]
 
-    def _take_offers(self, names: Sequence[str], streams: LogStreams, match: ClockMatch, time_source: str) -> set[str]:
-        """Returns the photos that are within the log."""
-        offers = {name: one for name, one in zip(names, offer_track(streams, match, time_source), strict=True) if one}
+    def _take_offers(
+        self,
+        names: Sequence[str],
+        streams: LogStreams,
+        match: ClockMatch,
+        time_source: str,
+        strays: Container[str] = (),
+    ) -> set[str]:
+        """Returns the photos that are within the log, except the strays of another flight."""
+        offered = zip(names, offer_track(streams, match, time_source), strict=True)
+        offers = {name: one for name, one in offered if one and name not in strays}
         for name, offer in offers.items():
             self.offers[name].append(offer)
         self.notes |= dict.fromkeys(check_gimbal_against_mount(streams, match.log_ns))

@@ -116,3 +116,23 @@ def test_two_flights_that_a_restarted_clock_joins_get_a_log_and_a_sortie_each(se
     assert "clock restarts" in card.events
     outcome = judge_card(card)
     assert (outcome.hints, outcome.blended, outcome.right) == (0, 0, outcome.exposures), outcome
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [16002, 20197])
+def test_a_photo_at_the_edge_of_another_flights_log_waits_for_its_own(seed):
+    outcome = judge_card(Card.draw(seed).add_mishap(seed))
+    assert outcome.right == outcome.exposures > 0, outcome
+
+
+@pytest.mark.slow
+def test_with_an_unset_clock_and_a_steady_camera_only_the_user_knows_the_log(monkeypatch):
+    monkeypatch.setattr("tests.support.scenes.untidy_cards._GUSTS", (np.zeros(6), 2.0))
+    card = with_repeated_mission(Card.draw(4, "bare", ["clock restarts"], "grid"), 4321.0)
+    with pytest.raises(MissingInformationError, match="the clock was never set") as error:
+        georeference_card(card)
+    assert "--set" not in error.value.hint
+    truth = {one.location: card.truth[one.location] for one in card.photos}
+    own = card.right_logs[:1]
+    outcome = judge_card(replace(card, logs=own, right_logs=own, truth=truth))
+    assert (outcome.hints, outcome.right) == (1, outcome.exposures), outcome

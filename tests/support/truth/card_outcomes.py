@@ -71,7 +71,7 @@ def judge_card(card):
             outcome, warnings = _map_card(card, hints)
         except EpiTransferError as error:
             refusal = f"{error.code} {error.message}: {error.hint}"
-            if (mended := _follow_hint(card, refusal)) is None:
+            if (mended := _follow_hint(card, refusal, error.found)) is None:
                 break
             card = mended
             continue
@@ -84,13 +84,14 @@ def judge_card(card):
     return Outcome(hints, refusal)
 
 
-def _follow_hint(card, refusal):
+def _follow_hint(card, refusal, found):
     """The card as its owner mends it; None if the message offers nothing that keeps the place of the map."""
     if "log of this flight" in refusal and card.logs != card.right_logs:
         return replace(card, logs=card.right_logs)
     if "clock_offset_s=auto" in refusal:
         return replace(card, clock_offset_s=None)
-    if offered := re.search(r"--set ingest.clock_offset_s=([-\d.]*\d)", refusal):
+    listed = "give that offset" in refusal and re.search(r"they fit \S+ at (\S+) s", found)
+    if offered := listed or re.search(r"--set ingest.clock_offset_s=([-\d.]*\d)", refusal):
         return replace(card, clock_offset_s=float(offered[1])) if float(offered[1]) != card.clock_offset_s else None
     watch_s = round(min(card.measure_offsets_s()), 1) + 0.01
     if "photograph a clock" in refusal and card.clock_offset_s != watch_s:

@@ -158,13 +158,22 @@ def _find_clock_steps(photos: Exposures) -> Ints:
     return np.vstack(steps)
 
 
-def _has_clock_step(one: Ints, other: Ints, clock_steps: Ints) -> bool:
-    return bool(np.any(np.isin(clock_steps, one).any(axis=1) & np.isin(clock_steps, other).any(axis=1)))
+def _has_clock_step(photos: Exposures, one: Ints, other: Ints, clock_steps: Ints) -> bool:
+    """Whether the counter passes such a place on its way from one sequence to the other."""
+    before, after = clock_steps.T[:, :, None]
+
+    def find_sides(rows: Ints) -> Bools:
+        """(2, k) whether a sequence has photos before each place, and after it."""
+        is_alike = (photos.card[rows] == photos.card[before]) & (photos.pattern[rows] == photos.pattern[before])
+        sides = [photos.number[rows] <= photos.number[before], photos.number[rows] >= photos.number[after]]
+        return np.asarray(np.any(is_alike & sides, axis=2))
+
+    return bool(np.any(find_sides(one) & find_sides(other)[::-1]))
 
 
 def _can_join(photos: Exposures, timeline: Ints, sequence: Ints, clock_steps: Ints) -> bool:
     """Whether one camera with one clock may have taken both."""
-    if _has_clock_step(timeline, sequence, clock_steps):
+    if _has_clock_step(photos, timeline, sequence, clock_steps):
         return False
     return not (_is_other_card(photos, timeline, sequence) or _are_two(photos, timeline, sequence))
 
@@ -185,7 +194,7 @@ def _number_cameras(photos: Exposures, timelines: Sequence[Ints], clock_steps: I
     cameras: list[int] = []
     for rows in timelines:
         earlier = list(zip(cameras, timelines, strict=False))
-        continued = [camera for camera, other in earlier if _has_clock_step(rows, other, clock_steps)]
+        continued = [camera for camera, other in earlier if _has_clock_step(photos, rows, other, clock_steps)]
         busy = {camera for camera, other in earlier if _are_two(photos, rows, other)}
         cameras.append(continued[0] if continued else min(set(range(len(timelines))) - busy))
     return cameras

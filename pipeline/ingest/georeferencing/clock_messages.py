@@ -39,7 +39,7 @@ class OpenClock:
         if choice.lead_over_none < MARGIN and (against or not (choice.rivals or best.match.is_guess)):
             is_likely = choice.lead_over_none >= 0.0
             remedy = f"give the log of this flight. If this is the one, {measure}"
-            if is_likely and best.streams.clock and not (choice.rivals or best.match.is_guess):
+            if is_likely and best.streams.clock and not (choice.rivals or best.match.is_guess or best.sway < 0.0):
                 remedy = f"give the log of this flight; or, {_suggest_setting(best, prior)}"
             likeliest = f"{best.log_name} {'may be' if is_likely else 'is probably'} of another flight"
             return cls(likeliest, "; ".join([*against, fits] if is_likely else against), remedy)
@@ -75,7 +75,7 @@ class OpenClock:
 def _suggest_setting(best: ClockCandidate, prior: ClockPrior) -> str:
     """It can only be pasted if nothing but a date or the user's offset speaks against the candidate."""
     offset_s = best.match.offset_s
-    is_plain = min(best.tags, best.sway) >= 0.0
+    is_plain = best.tags >= 0.0
     if is_plain and prior.find_refuted(offset_s):
         return "if your offset is wrong: --set ingest.clock_offset_s=auto"
     if is_plain and prior.is_other_day(offset_s):

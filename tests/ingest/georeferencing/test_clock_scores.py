@@ -110,7 +110,7 @@ def test_no_photo_is_wrong_where_the_order_of_a_card_misleads(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [14171, 14299, 20110, 17207])
+@pytest.mark.parametrize("seed", [14171, 14299, 20110])
 def test_two_flights_that_a_restarted_clock_joins_get_a_log_and_a_sortie_each(seed):
     card = Card.draw(seed).add_mishap(seed)
     assert "clock restarts" in card.events
@@ -141,3 +141,10 @@ def test_with_an_unset_clock_and_a_steady_camera_only_the_user_knows_the_log(mon
 @pytest.mark.slow
 def test_no_hint_leads_to_an_offset_against_which_the_small_turns_speak():
     assert judge_card(Card.draw(17354).add_mishap(17354)).wrong == 0
+
+
+@pytest.mark.slow
+def test_a_counter_that_wraps_joins_no_flights_across_a_restarted_clock():
+    """The card lacks its logs, so one hint asks for them."""
+    outcome = judge_card(Card.draw(17207).add_mishap(17207))
+    assert (outcome.hints, outcome.blended, outcome.right) == (1, 0, outcome.exposures), outcome

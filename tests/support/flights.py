@@ -135,7 +135,7 @@ def leftovers(run: Path) -> list[str]:
 def copied(run: Path, place: Path) -> Path:
     """A run folder to change; times of change are kept, so that it is as fresh as the original."""
     # Other tests export from a shared run, which records that.
-    records = shutil.ignore_patterns("exports.json", "exports.lock", ".exports.json.tmp")
+    records = shutil.ignore_patterns("exports.json", "exports.lock", ".*.tmp")
     # They may also be adding a product to it.
     with FileLock(queue) if (queue := run / ".epitransfer" / "queue").exists() else nullcontext():
         shutil.copytree(run, place, ignore=records, copy_function=shutil.copy2)

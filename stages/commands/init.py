@@ -25,11 +25,12 @@ from epitransfer.pipeline.inputs.readers.files import (
     is_url,
 )
 from epitransfer.stages.commands.folder_inputs import SECTION_OF_INPUT, SINGLE_INPUTS, find_flight_inputs, find_inputs
+from epitransfer.stages.commands.seasons.layout import read_first_workflow
 from epitransfer.stages.engine.workflow import resolve_workflow
 
 _WORKFLOW, _MAKEFILE, _IGNORED = "flight.toml", "Makefile", ".gitignore"
 _RESULTS_OF_FLIGHT = ("/run/",)
-_RESULTS_OF_SEASON = ("/runs/", "/deliveries/", "/dataset/", "/dataset-*/", "/flights.csv")
+_RESULTS_OF_SEASON = ("/runs/", "/deliveries/", "/dataset/", "/dataset-*/", "/flights.csv", "/flights.parquet")
 _SUFFIXES = {"photos": IMAGE_SUFFIXES, "lidar": (*TILE_SUFFIXES, *RASTER_SUFFIXES)}
 _ACCEPT = """
 # What a delivery needs. A map that fails gets its report but no files, and `make` fails.
@@ -48,11 +49,12 @@ _MOUNT = """\
 def command(folder: Annotated[Path, typer.Argument(help="Folder with the files of one flight.")] = Path()) -> None:
     """Writes a workflow, a Makefile and a .gitignore, where they are missing.
 
-    A folder with `cards/` gets the Makefile of a season. A workflow stays as it is; the lines for inputs that it does
+    A folder with `cards/` gets those of a season. A workflow stays as it is; the lines for inputs that it does
     not name are printed.
     """
     is_season = (folder / "cards").is_dir()
     if is_season:
+        _write_if_missing(folder / "season.toml", read_first_workflow())
         _write_if_missing(
             folder / _MAKEFILE, (resources.files("epitransfer.workflows") / "season.mk").read_text("utf-8")
         )

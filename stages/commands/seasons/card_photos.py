@@ -9,7 +9,8 @@ from dataclasses import astuple, dataclass
 from pathlib import Path
 
 from epitransfer.pipeline.core.errors import EpiTransferError
-from epitransfer.pipeline.core.files.writing import write_whole
+from epitransfer.pipeline.core.files.digests import digest_remote
+from epitransfer.pipeline.inputs.readers.files import is_url
 from epitransfer.pipeline.inputs.readers.photos.photo_records import read_photo
 from epitransfer.pipeline.products.exports.flight_dataset import shorten_digests
 from epitransfer.stages.commands.seasons.layout import Season
@@ -33,23 +34,26 @@ class CardPhoto:
 
 
 def read_card_photos(season: Season, card: str, files: Sequence[str]) -> dict[str, CardPhoto]:
-    """By their files. Only those that are new or changed are read."""
+    """By their paths or URLs. Only those that are new or changed are read."""
     kept = season.locate_inputs(card) / "photos.json"
     known = {}
     with suppress(OSError, ValueError, TypeError):
         known = {file: CardPhoto(*values) for file, values in json.loads(kept.read_bytes()).items()}
     photos = {file: _read_photo(file, known.get(file)) for file in files}
     if not photos.items() <= known.items():
-        kept.parent.mkdir(parents=True, exist_ok=True)
-        write_whole(kept, json.dumps({file: astuple(photo) for file, photo in (known | photos).items()}).encode())
+        season.keep(kept, json.dumps({file: astuple(photo) for file, photo in (known | photos).items()}).encode())
     return photos
+
+
+def _stamp_file(file: Path) -> str:
+    status = file.stat()
+    return f"{status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
 
 
 def _read_photo(file: str, known: CardPhoto | None) -> CardPhoto:
     # The run reports a photo that cannot be read.
     with suppress(EpiTransferError, OSError):
-        status = Path(file).stat()
-        version = f"{status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
+        version = digest_remote(file) if is_url(file) else _stamp_file(Path(file))
         if known and known.version == version:
             return known
         record = read_photo(file, decode=lambda *_: None)

@@ -81,7 +81,7 @@ class CardSettings:
     def list_layers(self) -> list[_Layer]:
         """Those after the workflow of the season."""
         found, own = self._compose_found(), self._compose_own()
-        overrides = self._season.options.overrides
+        overrides = self._season.overrides
         return [("command line", found), ("command line", self._added), *overrides, ("command line", own)]
 
     def list_warnings(self) -> Iterator[str]:

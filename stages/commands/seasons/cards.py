@@ -96,7 +96,7 @@ def open_card(season: Season, name: str) -> Card:
             with suppress(FileNotFoundError):
                 status = file.stat()
                 stamps.append((str(file), status.st_size, status.st_mtime_ns, status.st_ctime_ns))
-    settings = [sections for _, sections in season.options.overrides if sections]
+    settings = [sections for _, sections in season.overrides if sections]
     signature = digest_json([stamps, settings, source_digest()])
     size_bytes = sum(size + _PHOTO_BYTES * file.lower().endswith(IMAGE_SUFFIXES) for file, size, *_ in stamps)
     return Card(name, workflow, folder, size_bytes, signature, Outcome.load(season, name), additions)

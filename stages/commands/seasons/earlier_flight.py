@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Collection
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
@@ -10,44 +11,50 @@ from pathlib import Path
 from epitransfer.pipeline.core.files.storage import move
 from epitransfer.pipeline.core.files.tables import read_table
 from epitransfer.pipeline.core.flight_days import is_later_day
+from epitransfer.pipeline.core.flight_label import list_inputs
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.texts import rewrite_texts
 from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.inputs.images.image_files import RUN_IMAGES
-from epitransfer.pipeline.inputs.readers.files import BAG_SUFFIXES, VIDEO_SUFFIXES, is_url
+from epitransfer.pipeline.inputs.readers.files import BAG_SUFFIXES, VIDEO_SUFFIXES
 from epitransfer.pipeline.products.exports.file_names import portable_stem
 from epitransfer.pipeline.products.exports.flight_dataset import shorten_digests
 from epitransfer.stages.commands.folder_inputs import SOURCE_KEYS
-from epitransfer.stages.commands.seasons.card_photos import read_card_photos
+from epitransfer.stages.commands.seasons.card_photos import CardPhoto, read_card_photos
 from epitransfer.stages.commands.seasons.earlier_photos import adds_new_ground
 from epitransfer.stages.commands.seasons.layout import Season
 from epitransfer.stages.engine.config import WorkflowSource
+from epitransfer.stages.engine.registry import STAGES
 from epitransfer.stages.engine.results import read_label
 from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.runner import digest_sources
 
 # To take a few bad photos off a card corrects its flight. With more of them gone, the earlier map is worth keeping.
 _MOST_REMOVED_SHARE = 0.1
 _LONGEST_NAME = 100
+_RECORDINGS = (*VIDEO_SUFFIXES, *BAG_SUFFIXES)
 
 
 def holds_other_flight(season: Season, card: str, sources: IngestConfig) -> bool:
-    """Whether the run of a card has a map that these sources do not complete or correct."""
+    """Whether the run of a card has a map that these files or URLs do not complete or correct."""
     folder = RunFolder(season.runs / card)
     if not (folder.stage_record("fuse") and folder.output_path("frames").exists()):
+        return False
+    ingested = folder.manifest["stages"]["ingest"]
+    # This downloads nothing.
+    if digest_sources(STAGES["ingest"], folder, sources).get("sources") == ingested["parts"].get("sources"):
         return False
     frames = read_table(folder.output_path("frames"), "frames").to_pylist()
     photos = [frame for frame in frames if frame["usable"] and not frame["image"].startswith(RUN_IMAGES)]
     if photos:
-        return _has_other_photos(season, card, shorten_digests(photo["image_sha256"] for photo in photos), sources)
-    return _has_other_recordings(folder, sources)
+        mapped = shorten_digests(photo["image_sha256"] for photo in photos)
+        return _has_other_photos(mapped, read_card_photos(season, card, sources.photo_files()).values())
+    recordings = {one["sha256"] for one in ingested.get("inputs", ()) if one["name"].lower().endswith(_RECORDINGS)}
+    present = {one["sha256"] for one in list_inputs(sources.list_labelled_files(), folder.digests)}
+    return not (recordings and recordings <= present)
 
 
-def _has_other_photos(season: Season, card: str, mapped: set[str], sources: IngestConfig) -> bool:
-    files = sources.photo_files()
-    if any(map(is_url, files)):
-        # To tell, all would have to be downloaded.
-        return False
-    photos = read_card_photos(season, card, files).values()
+def _has_other_photos(mapped: set[str], photos: Collection[CardPhoto]) -> bool:
     kept = [photo for photo in photos if photo.digest in mapped]
     removed = mapped - {photo.digest for photo in kept}
     if len(removed) > _MOST_REMOVED_SHARE * len(mapped):
@@ -55,14 +62,6 @@ def _has_other_photos(season: Season, card: str, mapped: set[str], sources: Inge
     end_ns = max((photo.time_ns for photo in kept if photo.time_ns), default=None)
     later = [photo for photo in photos if is_later_day(photo.time_ns, end_ns)]
     return bool(later) and not adds_new_ground(kept, later)
-
-
-def _has_other_recordings(folder: RunFolder, sources: IngestConfig) -> bool:
-    inputs = folder.manifest["stages"]["ingest"].get("inputs", ())
-    recordings = [one for one in inputs if one["name"].lower().endswith((*VIDEO_SUFFIXES, *BAG_SUFFIXES))]
-    present = {folder.digests.digest(file) for file in sources.list_labelled_files()}
-    # Very many files of one kind have one digest for all.
-    return any(one["sha256"] not in present for one in recordings if not one["name"].startswith("*"))
 
 
 def set_flight_aside(season: Season, card: str) -> None:
@@ -101,8 +100,8 @@ def _detach_from_card(season: Season, folder: RunFolder, card: str, name: str) -
         return str(next(moved, text))
 
     def take_along(text: str) -> str:
-        """A whole workflow may have its sources anywhere."""
-        return text if is_url(text) or Path(text).is_relative_to(own_card) else str(own_card / Path(text).name)
+        """A whole workflow may have its sources anywhere, also behind a URL."""
+        return text if Path(text).is_relative_to(own_card) else str(own_card / Path(text).name)
 
     sections = rewrite_texts(folder.workflow, follow)
     ingest = sections["ingest"]

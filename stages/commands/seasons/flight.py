@@ -35,7 +35,7 @@ def map_card(season: Season, card: Card, offered_jobs: Callable[[], int]) -> Out
         WORKFLOW_FILE.set(card.workflow)
         outcome = _read_card(card)
         outcome = _map_with_settings(season, card, outcome, offered_jobs)
-        if not (outcome.has_map and season.options.has_sites):
+        if not (outcome.has_map and season.has_sites):
             return outcome
         try:
             site = season.deliveries / card.name / SITE
@@ -60,8 +60,8 @@ def _read_card(card: Card) -> Outcome:
 def _map_with_settings(season: Season, card: Card, found: Outcome, offered_jobs: Callable[[], int]) -> Outcome:
     run = partial(_run_workflow, season, card, offered_jobs)
     if card.folder is None:
-        _keep_other_flight(season, card, season.options.overrides)
-        return replace(found, has_map=_show_result(season, card, run(season.options.overrides)))
+        _keep_other_flight(season, card, season.overrides)
+        return replace(found, has_map=_show_result(season, card, run(season.overrides)))
     settings = CardSettings(season, card, card.folder, found.inputs)
     _keep_other_flight(season, card, settings.list_layers())
     settings.select_control_rows()
@@ -84,8 +84,6 @@ def _map_with_settings(season: Season, card: Card, found: Outcome, offered_jobs:
 
 
 def _keep_other_flight(season: Season, card: Card, layers: _Layers) -> None:
-    if card.is_unchanged:
-        return
     sources = resolve_workflow(card.workflow, layers).sections.get("ingest")
     # The run reports sources that are missing.
     if sources and not sources.find_missing_sources() and holds_other_flight(season, card.name, sources):

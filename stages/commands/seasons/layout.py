@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from importlib import resources
 from pathlib import Path
 
+from epitransfer.pipeline.core.errors import EpiTransferError
+from epitransfer.pipeline.core.files.layout import PRODUCTS
 from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.core.progress import say
-from epitransfer.stages.engine.config import Sections
+from epitransfer.stages.engine.config import WHOLE_SECTION, Sections, load_workflow
+from epitransfer.stages.engine.registry import CONFIG_MODELS
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +54,27 @@ class Season:
         return self.root / "season.toml"
 
     @property
+    def is_sparse(self) -> bool:
+        """Whether its workflow wants no folder of deliveries, and so only sparse points, the dataset and reports."""
+        # The checks before the flights report a file that cannot be read.
+        with suppress(EpiTransferError):
+            folder = load_workflow(self.workflow, CONFIG_MODELS).get("export", {}).get("folder")
+            return str(folder or "").lower() == "none"
+        return False
+
+    @property
+    def has_sites(self) -> bool:
+        """Whether each flight gets a web map."""
+        return self.options.has_sites and not self.is_sparse
+
+    @property
+    def overrides(self) -> list[tuple[str, Sections]]:
+        """The layers of settings that come after those of every card."""
+        without_products: Sections = {name: {WHOLE_SECTION: None} for name in ("dense", *PRODUCTS)}
+        sparse = without_products | {"export": {"files": []}} if self.is_sparse else {}
+        return [("command line", sparse), *self.options.overrides]
+
+    @property
     def runs(self) -> Path:
         """A run folder for each flight."""
         return self.root / "runs"
@@ -81,8 +106,19 @@ class Season:
         """A path within the season without its folder; any other place as it is."""
         return location.removeprefix(f"{self.root}{os.sep}")
 
+    def keep(self, file: Path, content: bytes) -> None:
+        """Writes a file of its state, unless that has this content."""
+        if not (file.is_file() and file.read_bytes() == content):
+            file.parent.mkdir(parents=True, exist_ok=True)
+            write_whole(file, content)
+
     def write_first_workflow(self) -> None:
         """Writes `season.toml`, unless it is there."""
         if not os.path.lexists(self.workflow):
-            write_whole(self.workflow, (resources.files(__package__) / self.workflow.name).read_bytes())
+            write_whole(self.workflow, read_first_workflow().encode())
             say(f"wrote {self.workflow}; change it to choose the deliverables")
+
+
+def read_first_workflow() -> str:
+    """The text of a new `season.toml`."""
+    return (resources.files(__package__) / "season.toml").read_text("utf-8")

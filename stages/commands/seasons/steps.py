@@ -80,7 +80,7 @@ def map_season(season: Season, jobs: int) -> SeasonResult:
         collection = collect_cards(season, sorted(name for name, one in outcomes.items() if one.has_map), names)
         flights = list_flights(season, names, outcomes, collection)
         table = write_table(season, flights)
-        if season.options.has_sites or (season.deliveries / "index.html").exists():
+        if season.has_sites or (season.deliveries / "index.html").exists():
             write_list(season.deliveries, list_deliveries(flights))
     failed = sorted({*collection.refused, *(name for name, outcome in outcomes.items() if outcome.exit_code)})
     return SeasonResult(flights, table, collection, failed)
@@ -146,7 +146,7 @@ def _check_workflow(season: Season) -> Configuration:
         say(f"warning: {', '.join(ignored)} in {season.workflow.name} is not used: each card has its own")
     of_a_card: Sections = {"ingest": {**dict.fromkeys(SOURCE_KEYS), "photos": str(season.cards)}}
     dense: Sections = {"dense": {}} if options.dense else {}
-    layers = [("command line", of_a_card), *options.overrides, ("default", dense)]
+    layers = [("command line", of_a_card), *season.overrides, ("default", dense)]
     configuration = resolve_workflow(season.workflow, layers)
     folder = RunFolder(season.state)
     check_sections(folder, configuration, select_stages(configuration, None, None))
@@ -164,7 +164,7 @@ def _check_dataset(season: Season) -> None:
 
 
 def _check_sites(season: Season) -> None:
-    if season.options.has_sites and not EXTRAS["webmap"].is_installed:
+    if season.has_sites and not EXTRAS["webmap"].is_installed:
         raise MissingDependencyError(
             "E-INSTALL-01", "the web maps of a season need more packages", expected="those of epitransfer[webmap]",
             hint=f"{install_command('webmap')}; or leave the web maps out: --no-sites, or SITES=no for make",

@@ -1,17 +1,23 @@
 """Card folders are used again, and sites are finished a day later. No delivery is lost, whenever `season` is called."""
 
+import os
 import random
 import shutil
 from contextlib import suppress
 from itertools import count
 from unittest import mock
 
+import cv2
+import numpy as np
 import pandas as pd
 import pytest
 
+from epitransfer.pipeline.core.geometry.cameras import Camera
+from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.stages.commands.seasons import earlier_flight
 from epitransfer.stages.commands.seasons.layout import Season, SeasonOptions
 from epitransfer.stages.engine.run_folder import RunFolder
+from tests.support.files import driver_bags as bags
 from tests.support.flights import epitransfer, tree
 from tests.support.season_cards import (
     STAGES,
@@ -178,3 +184,34 @@ def test_a_given_id_does_not_pass_to_the_next_flight(small_flight, tmp_path):
     succeed(tmp_path)
     assert sorted(read_deliveries(tmp_path)) == [5, 6]
     assert len(list_held(tmp_path)) == 2
+
+
+def record_bag(file, begin_s):
+    """A camera flies past a painted wall."""
+    lens = Camera("pinhole", 320, 240, 280.0, 280.0, 159.5, 119.5)
+    paint = cv2.resize(np.random.default_rng(0).uniform(0, 255, (60, 150)).astype(np.uint8), (600, 240))
+    rows = [bags.camera_info("/camera_info", "camera", lens)]
+    for step in range(4):
+        pose = bags.pose(bags.rigid((0.0, -0.4 * step, 1.0)) @ bags.LINK_FROM_OPTICAL)
+        rows.append(bags.row(begin_s + step, "/camera/pose", "geometry_msgs/PoseStamped", "world", pose=pose))
+        rows.append(bags.image(begin_s + step, "/image_raw", "camera", paint[:, 28 * step :][:, :320].copy()))
+    file.unlink(missing_ok=True)
+    bags.write_bag(file, rows)
+
+
+def test_a_bag_behind_a_url_moves_aside_only_for_another_one(tmp_path):
+    bag = tmp_path / "last.mcap"
+    season = Season(tmp_path, SeasonOptions())
+    record_bag(bag, 0.0)
+    done = epitransfer("ingest", season.runs / "robot", "--bags", bag.as_uri(), "--jobs", 1)
+    assert done.returncode == 0, done.stderr
+
+    def holds_other_flight():
+        # As if it had been mapped.
+        with mock.patch.object(RunFolder, "stage_record", lambda run, _: run.manifest["stages"]["ingest"]):
+            return earlier_flight.holds_other_flight(season, "robot", IngestConfig(bags=bag.as_uri()))
+
+    os.utime(bag, (0, 0))
+    assert not holds_other_flight()
+    record_bag(bag, 100.0)
+    assert holds_other_flight()

@@ -26,6 +26,7 @@ import pycolmap
 import rasterio
 import yaml
 
+from epitransfer.pipeline.core.export_settings import ExportFile
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.products.exports.formats import FORMATS
 from epitransfer.stages.commands.export import export_product
@@ -169,7 +170,7 @@ def main() -> None:
         # Each in a folder of its own, so that none finds the .prj file of another.
         files.append(options.folder / str(number) / f"{row.products[0]}{row.suffixes[0]}")
         files[-1].parent.mkdir(parents=True, exist_ok=True)
-        export_product(options.run, files[-1], product=row.products[0], overwrite=True)
+        export_product(options.run, ExportFile(to=str(files[-1]), product=row.products[0]), overwrite=True)
     by_name = {path.name: path for path in files}
     agree &= check_mesh(by_name["mesh.glb"], by_name["surface.tif"])
     for path in (options.run / "points", *files):

@@ -7,7 +7,7 @@ import re
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -165,27 +165,45 @@ class TemperatureConfig(BaseModel):
     )
 
 
-class ExportFile(BaseModel):
-    """One file of a workflow, with the options of `epitransfer export`."""
+def _option(only: str, *, default: bool | None = None, **extra: Any) -> Any:
+    """A field of an export. `only` is what an error expects, if the option means nothing for a product."""
+    return Field(default=default, json_schema_extra={"only": only, **extra})
+
+
+class ExportOptions(BaseModel):
+    """The options of an export that are used as they are given. Lengths are metres."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, allow_inf_nan=False)
 
+    cell: float | None = _option("this option only for a .tif file, tiles, a mesh, contours or seamlines")
+    crs: str | None = _option("this option only for a map, not for the {product}")
+    max_quality: int | None = _option("this option only for a map, not for the {product}")
+    max_sigma: float | None = _option("this option only for a format of points")
+    lossless: bool = _option("this option only for the orthophoto in a .tif file", default=False)
+    with_photos: bool = _option("this option only with --product webmap", default=False)
+    max_depth: float | None = _option("this option only with --product depths")
+    plain: bool = _option("this option only for a .las or .laz file, not for COPC", default=False)
+    pair: str | None = _option("this option only with --product pair")
+
+
+class ExportFile(ExportOptions):
+    """One file with the options of `epitransfer export`: from that command, from Python, or from a workflow."""
+
     to: str
     product: Product | None = None
-    crs: str | None = None
-    cell: float | None = None
-    interval: float | str | None = None
-    max_quality: int | None = None
-    max_sigma: float | None = None
-    area: str | None = Field(default=None, json_schema_extra={"path": True})
-    base: float | str | None = Field(default=None, json_schema_extra={"path": True, "words": list(GroundBase)})
-    lossless: bool = False
-    index: str | None = None
-    classes: tuple[int, ...] | int | str | None = None
-    with_photos: bool = False
-    max_depth: float | None = None
-    plain: bool = False
-    pair: str | None = None
+    interval: float | str | None = _option("this option only with --product contours")
+    area: str | None = _option("no area for a pair: it shows whole photos", path=True)
+    base: float | str | None = _option("this option only with --product volumes", path=True, words=list(GroundBase))
+    index: str | None = _option("this option only with --product index")
+    classes: tuple[int, ...] | int | str | None = _option(
+        "this option only with --product points or dense, in a format of points"
+    )
+
+    @classmethod
+    def describe_uses(cls, product: Product) -> dict[str, str]:
+        """For each option, what an error expects if the option means nothing for this product."""
+        extras: dict[str, Any] = {name: field.json_schema_extra for name, field in cls.model_fields.items()}
+        return {name: extra["only"].format(product=product) for name, extra in extras.items() if extra}
 
     @property
     def surface(self) -> SurfaceCut | None:

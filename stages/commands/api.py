@@ -288,30 +288,8 @@ class Run:
         strict: bool = True,
     ) -> Any:
         """Writes a product and returns its `Path` or URL. The arguments are the options of `epitransfer export`."""
-        place = str(to) if "://" in str(to) else _path(to)
-        file = _export_file(
-            product=product,
-            crs=crs,
-            cell=cell,
-            interval=interval,
-            max_quality=max_quality,
-            max_sigma=max_sigma,
-            base=base,
-            lossless=lossless,
-            index=index,
-            classes=classes,
-            with_photos=with_photos,
-            max_depth=max_depth,
-            plain=plain,
-            pair=pair,
-        )
-        work = partial(
-            export_product, self.folder, place, product=file.product, crs=file.crs, cell=file.cell,
-            interval=file.interval, max_quality=file.max_quality, overwrite=overwrite, jobs=_jobs(jobs), strict=strict,
-            area=None if area is None else _path(area), base=file.base, lossless=file.lossless, index=file.index,
-            classes=file.classes, max_sigma=file.max_sigma,
-            with_photos=file.with_photos, max_depth=file.max_depth, plain=file.plain, pair=file.pair,
-        )  # fmt: skip
+        file = _export_file(locals())
+        work = partial(export_product, self.folder, file, overwrite=overwrite, jobs=_jobs(jobs), strict=strict)
         done = call_in_child(work, _listener(progress=progress))
         _warn_of_verdict(done.verdict)
         return done.path
@@ -392,13 +370,16 @@ def _path(location: Location) -> Path:
     return Path(location).expanduser().absolute()
 
 
-def _export_file(**options: Any) -> ExportFile:
-    """The options as a workflow would have them; a number is an EPSG code."""
-    plain = _plain(options)
+def _export_file(arguments: Mapping[str, Any]) -> ExportFile:
+    """The arguments of `Run.export` as a workflow would have them; a number is an EPSG code."""
+    plain = _plain({name: arguments[name] for name in ExportFile.model_fields})
+    to, area = arguments["to"], arguments["area"]
+    plain["to"] = str(to if "://" in str(to) else _path(to))
+    plain["area"] = None if area is None else str(_path(area))
     if type(plain["crs"]) is int:
         plain["crs"] = f"EPSG:{plain['crs']}"
     try:
-        return ExportFile(to="", **plain)
+        return ExportFile(**plain)
     except ValidationError as error:
         first = error.errors()[0]
         raise UsageError(

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from epitransfer.pipeline.core.errors import UsageError, run_checks
-from epitransfer.pipeline.core.export_settings import Product
+from epitransfer.pipeline.core.export_settings import ExportFile, Product
 from epitransfer.pipeline.core.files.layout import MANIFEST
 from epitransfer.pipeline.core.files.storage import refuse_url
 from epitransfer.pipeline.core.files.temporary_folders import temporary_folder
@@ -55,7 +55,7 @@ def command(
         float | None, typer.Option(metavar="M", help="Write only points whose sigma_z_m is at most this.")
     ] = None,
     area: Annotated[
-        Path | None,
+        str | None,
         typer.Option(
             metavar="FILE", help="Only what lies in these polygons: GeoJSON, KML, DXF, Shapefile, GeoPackage."
         ),
@@ -101,12 +101,11 @@ def command(
     Rasters and contours use the dense points if the run has them. CSV and DXF files have a .prj file with the CRS next
     to them. In CSV, a text that starts with = + - @ gets an apostrophe in front, so that a spreadsheet does not run it.
     """
+    # Typer has checked the types; the model takes the arguments that it has fields for.
+    file = ExportFile.model_construct(**locals())
     done = export_product(
-        run, to, product=product, crs=crs, cell=cell, interval=interval, max_quality=max_quality, overwrite=overwrite,
-        jobs=choose_jobs(jobs), scheduler=scheduler, strict=strict, area=area, base=base, lossless=lossless,
-        index=index, classes=classes, with_photos=with_photos, max_depth=max_depth, plain=plain, flights=flight or (),
-        pair=pair, max_sigma=max_sigma,
-    )  # fmt: skip
+        run, file, overwrite=overwrite, jobs=choose_jobs(jobs), scheduler=scheduler, strict=strict, flights=flight or ()
+    )
     remark = warn_of_verdict(done.verdict)
     fields = asdict(done) | result_fields(done.verdict)
     typer.echo(format_json(fields) if as_json else f"{done.path}: {done.summary}{remark}")
@@ -114,37 +113,18 @@ def command(
 
 def export_product(
     source: Path | str,
-    to: Path | str,
+    file: ExportFile,
     *,
-    product: str | None = None,
-    crs: str | None = None,
-    cell: float | None = None,
-    interval: float | str | None = None,
-    max_quality: int | None = None,
-    area: Path | None = None,
-    base: str | float | None = None,
-    lossless: bool = False,
-    index: str | None = None,
-    classes: str | int | Sequence[int] | None = None,
-    with_photos: bool = False,
-    max_depth: float | None = None,
-    plain: bool = False,
     overwrite: bool = False,
     jobs: int = 1,
     scheduler: str | None = None,
     strict: bool = True,
     flights: Sequence[str] = (),
-    pair: str | None = None,
-    max_sigma: float | None = None,
 ) -> Export:
     """Writes one file to a path or into object storage, with the options of the command."""
 
     def write(path: Path) -> Export:
-        request = check_request(
-            run, path, product, crs, cell, interval, max_quality, area=area, base=base, lossless=lossless, index=index,
-            classes=classes, with_photos=with_photos, max_depth=max_depth, plain=plain, pair=pair,
-            max_sigma=max_sigma,
-        )  # fmt: skip
+        request = check_request(run, file.model_copy(update={"to": str(path)}), overwrite=overwrite)
         if is_dataset:
             from epitransfer.stages.commands.export_dataset import export_dataset  # noqa: PLC0415
 
@@ -154,16 +134,16 @@ def export_product(
         request.check_unit(RunFolder(run).facts.ingest)
         asks_for_unused = request.product is Product.DENSE and "dense" in RunFolder(run).unused_stages
         with open_exporter(run, jobs, scheduler, strict=strict, shows_unused=asks_for_unused) as exporter:
-            return exporter.write(request, overwrite=overwrite)
+            return exporter.write(request)
 
-    run = Path(source)
+    run, to = Path(source), file.to
     is_dataset = "://" in str(source) or _is_dataset(run)
     if flights and not is_dataset:
         raise UsageError("E-EXPORT-11", "invalid --flight", where=str(run), expected="this option only for a dataset")
-    if is_dataset or "://" not in str(to):
+    if is_dataset or "://" not in to:
         refuse_url(to)
         return write(Path(to))
-    scheme, _, inside = str(to).rstrip("/").partition("://")
+    scheme, _, inside = to.rstrip("/").partition("://")
     parent, _, name = inside.rpartition("/")
     with temporary_folder(Path(tempfile.gettempdir()).resolve()) as scratch:
         local = scratch / "upload"
@@ -190,7 +170,7 @@ def list_due_exports(folder: RunFolder, configuration: Configuration) -> list[st
 
     uploads, due = _open_uploads(folder, configuration), []
     for request in _list_requests(folder, configuration):
-        place = find_destination(folder, request, renews=True)
+        place = find_destination(folder, request)
         if not place.is_up_to_date or (uploads and uploads.list_due(place.list_whole_files())):
             due.append(request.to.name)
     return due
@@ -207,7 +187,7 @@ def check_exports(folder: RunFolder, configuration: Configuration) -> list[Expor
     for request in requests:
         request.format.check_installed()
         check_writable(request.to)
-        find_destination(folder, request, renews=True).check()
+        find_destination(folder, request).check()
     return requests
 
 
@@ -227,14 +207,8 @@ def _list_requests(folder: RunFolder, configuration: Configuration) -> list[Expo
         # The outline of the site is no pile, and a lens has no place.
         is_map = find_format(to, file.product).kind not in (FormatKind.VOLUMES, FormatKind.CAMERA, FormatKind.PAIR)
         area = file.area or (config.area if is_map else None)
-        request = check_request(
-            folder.root, to, file.product, file.crs, file.cell, file.interval, file.max_quality,
-            area=Path(area) if area else None, base=file.base, lossless=file.lossless, index=file.index,
-            classes=file.classes, max_sigma=file.max_sigma,
-            with_photos=file.with_photos, max_depth=file.max_depth, plain=file.plain, pair=file.pair,
-        )  # fmt: skip
-        needed = {Product.DENSE: "dense", Product.CAMERA: "refine", Product.PAIR: "match"}.get(request.product, "fuse")
-        if needed not in configuration.sections and not request.is_model:
+        request = check_request(folder.root, file.model_copy(update={"to": str(to), "area": area}), renews=True)
+        if (needed := request.row.stage) not in configuration.sections:
             raise UsageError(
                 "E-EXPORT-14", f"{file.to} needs the stage {needed}", hint=f"add a section [{needed}] to the workflow"
             )
@@ -295,9 +269,7 @@ def add_exports(requests: Sequence[ExportRequest], done: dict[Path, Export], pla
 
     def finish(request: ExportRequest, export: Export) -> None:
         if uploads:
-            uploads.send(
-                request.to, find_destination(plan.folder, request, renews=True).list_whole_files(), renews=True
-            )
+            uploads.send(request.to, find_destination(plan.folder, request).list_whole_files(), renews=True)
             export = replace(export, path=uploads.locate(request.to))
         done[request.to] = export
 

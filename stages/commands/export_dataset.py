@@ -52,7 +52,7 @@ def export_dataset(
         if len(rows) > 1:
             # The settings and the datum of one flight are not those of the file.
             points.label = None
-        points = filter_points(points, area, request.max_quality, request.max_sigma_m)
+        points = filter_points(points, area, request.max_quality, request.max_sigma)
         rows = [row_by_file[file] for file in points.files]
         if strict:
             _refuse_unfit(rows, folder.location)

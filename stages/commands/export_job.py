@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -20,15 +21,40 @@ from epitransfer.pipeline.core.stage_records import MISSING
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.products.classes.class_map import ClassMap
 from epitransfer.pipeline.products.exports.files import Provenance, new_file
+from epitransfer.pipeline.products.measuring.areas import read_area
 from epitransfer.pipeline.products.rasters.surface import Surface
 from epitransfer.pipeline.products.rasters.terrain import TerrainModel
 from epitransfer.pipeline.quality.verdict import Judgement
 from epitransfer.stages.commands.export_needs import find_stage
 from epitransfer.stages.commands.export_requests import ExportRequest
+from epitransfer.stages.commands.run_volumes import RunVolumes, measure_run
 from epitransfer.stages.engine.plan import PlannedProduct
-from epitransfer.stages.engine.results import check_same_results
+from epitransfer.stages.engine.results import check_same_results, open_points
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.surfaces import open_classes, open_surface
+
+
+class MapReader:
+    """Reads each part of a map once for all files of a command, so that no note is repeated."""
+
+    def __init__(self, run: Path) -> None:
+        self.run = run  # as the user has named it
+        self._open_points = cache(open_points)
+        self._read_area = cache(read_area)
+        self._measure = cache(measure_run)
+
+    def open_points(self, request: ExportRequest) -> PointDataset:
+        """All points of the map, in the CRS of a request."""
+        return self._open_points(self.run, request.crs, dense=request.row.dense)
+
+    def read_area(self, request: ExportRequest) -> shapely.Geometry | None:
+        """The area of a request in that CRS. The PDF has its own words for outlines that are off the map."""
+        is_cut = request.area and request.product is not Product.REPORT
+        return self._read_area(request.area, self.open_points(request)) if is_cut else None
+
+    def measure(self, request: ExportRequest) -> RunVolumes:
+        """The volumes in the outlines of a request."""
+        return self._measure(self.run, request.area, request.base, request.crs, request.max_quality)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,18 +63,27 @@ class ExportJob:
 
     run: RunFolder
     request: ExportRequest
-    overwrite: bool
     provenance: Provenance
+    map_key: str  # the key of the provenance without the texts of a report
     verdict: Judgement | None
-    points: PointDataset  # all of the map
-    area: shapely.Geometry | None
+    reader: MapReader
     products: Mapping[Product, PlannedProduct]
     work: Work
 
     @property
+    def points(self) -> PointDataset:
+        """All points of the map."""
+        return self.reader.open_points(self.request)
+
+    @property
+    def area(self) -> shapely.Geometry | None:
+        """The part of the map to write; None for all of it."""
+        return self.reader.read_area(self.request)
+
+    @property
     def cell(self) -> float | None:
         """In the unit of the CRS."""
-        return self.request.cell_m and self.request.cell_m / float(metres_per_unit(self.points.crs)[0])
+        return self.request.cell and self.request.cell / float(metres_per_unit(self.points.crs)[0])
 
     def open_run(self, product: Product) -> RunFolder:
         """The run that has a product; raises the error that kept its stage from making it."""
@@ -95,10 +130,10 @@ class ExportJob:
     def new_file(self) -> Iterator[Path]:
         """A temporary path, whose file becomes the export."""
         request = self.request
+        crs = self.points.crs if request.row.opens_points else None
         with new_file(
-            request.to, self.points.crs, overwrite=self.overwrite, export_format=request.format,
-            provenance=self.provenance,
-        ) as path:  # fmt: skip
+            request.to, crs, overwrite=request.overwrite, export_format=request.format, provenance=self.provenance
+        ) as path:
             yield path
             check_same_results(self.run)
 

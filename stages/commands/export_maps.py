@@ -6,6 +6,8 @@ import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pyproj import CRS
+
 from epitransfer.pipeline.core.errors import EmptyResultError, quote
 from epitransfer.pipeline.core.export_settings import Index, Product
 from epitransfer.pipeline.core.geodesy.units import metres_per_unit, unit_symbols
@@ -23,7 +25,7 @@ from epitransfer.pipeline.core.progress import pluralize, say
 from epitransfer.pipeline.inputs.radiometry.indices import VARI_COLOURS
 from epitransfer.pipeline.products.classes.footprints import load_footprints
 from epitransfer.pipeline.products.classes.points import make_classifier, select_classes
-from epitransfer.pipeline.products.exports.formats import SIGMA_FILE, STYLE_FILE, FormatKind
+from epitransfer.pipeline.products.exports.formats import SIGMA_FILE, STYLE_FILE
 from epitransfer.pipeline.products.exports.styles import (
     write_class_style,
     write_height_style,
@@ -38,7 +40,7 @@ from epitransfer.pipeline.products.rasters.grid import Grid, check_size
 from epitransfer.pipeline.products.rasters.surface import MOST_HEIGHTS, identify_points
 from epitransfer.pipeline.products.rasters.terrain import TerrainModel
 from epitransfer.stages.commands.export_job import ExportJob
-from epitransfer.stages.commands.export_needs import MOSAICS
+from epitransfer.stages.commands.run_volumes import warn_of_outlines
 from epitransfer.stages.engine.results import has_dense_points
 from epitransfer.stages.engine.surfaces import load_transform
 
@@ -48,35 +50,17 @@ if TYPE_CHECKING:
 _LITTLE_GROUND = 0.15
 
 
-def export_map(job: ExportJob) -> str:
-    """Writes any format that holds a part of the map."""
-    product, kind = job.request.product, job.request.format.kind
-    if kind is FormatKind.POINTS:
-        return _export_ground_points(job) if product is Product.TERRAIN else _export_points(job)
-    writers = {
-        Product.SURFACE: _export_surface,
-        Product.TERRAIN: _export_terrain,
-        Product.HEIGHTS: _export_heights,
-        Product.CLASSES: _export_classes,
-        Product.CONTOURS: _export_contours,
-        Product.BUILDINGS: _export_buildings,
-        Product.SEAMLINES: _export_seamlines,
-        Product.MESH: _export_mesh,
-        **dict.fromkeys(MOSAICS, _export_tiles if kind is FormatKind.TILES else _export_mosaic),
-    }
-    return writers[product](job)
-
-
 def select_points(job: ExportJob) -> PointDataset:
     """The points in the area, with the quality of the request."""
     return select_quality(select_area(job.points, job.area), job.request.max_quality)
 
 
 def _filter_points(job: ExportJob) -> PointDataset:
-    return filter_points(job.points, job.area, job.request.max_quality, job.request.max_sigma_m)
+    return filter_points(job.points, job.area, job.request.max_quality, job.request.max_sigma)
 
 
-def _export_points(job: ExportJob) -> str:
+def export_points(job: ExportJob) -> str:
+    """Writes the sparse or the dense points, with their classes."""
     points, run, wanted = _filter_points(job), job.run, job.request.classes
     if not points.is_dense and has_dense_points(run.root):
         say("note: writing the sparse points; for the dense ones, add --product dense")
@@ -101,7 +85,8 @@ def _export_points(job: ExportJob) -> str:
     return f"{selected.rows} of {describe_points(points)}: {names}"
 
 
-def _export_ground_points(job: ExportJob) -> str:
+def export_ground_points(job: ExportJob) -> str:
+    """Writes the points on the ground."""
     points = _filter_points(job)
     classes = job.open_classes()
     _warn_of_little_ground(classes.open_terrain().measured_share)
@@ -120,7 +105,8 @@ def _write_points(job: ExportJob, points: PointDataset, classify: Classifier) ->
         job.write(points, path, classify=classify, **named)
 
 
-def _export_surface(job: ExportJob) -> str:
+def export_surface(job: ExportJob) -> str:
+    """Writes the surface as a raster."""
     surface = job.open_surface().with_cell(job.cell)
     with job.new_file() as path:
         grid = job.write(surface, path, job.cell, job.work, area=job.area)
@@ -134,7 +120,8 @@ def _export_surface(job: ExportJob) -> str:
     return f"surface from {describe_points(surface.points)}, {_describe_grid(job, grid)}; {coverage}{remark}"
 
 
-def _export_terrain(job: ExportJob) -> str:
+def export_terrain(job: ExportJob) -> str:
+    """Writes the terrain as a raster."""
     terrain, surface = job.open_terrain(), job.open_surface()
     _check_ground_share(job, terrain)
     terrain = clip_terrain(terrain, job.area)
@@ -152,7 +139,8 @@ def _export_terrain(job: ExportJob) -> str:
     return f"terrain from {job.describe_source(Product.TERRAIN)}, {_describe_grid(job, grid)}; {coverage}"
 
 
-def _export_heights(job: ExportJob) -> str:
+def export_heights(job: ExportJob) -> str:
+    """Writes the heights above the ground."""
     surface = job.open_surface().with_cell(job.cell)
     _check_ground_share(job, job.open_terrain())
     grid = crop_grid(surface.grid, job.area)
@@ -163,7 +151,8 @@ def _export_heights(job: ExportJob) -> str:
     return f"heights above ground from {describe_points(surface.points)}, {_describe_grid(job, grid)}"
 
 
-def _export_classes(job: ExportJob) -> str:
+def export_classes(job: ExportJob) -> str:
+    """Writes the classes as a raster."""
     classes = job.open_classes()
     grid = crop_grid(Grid.covering(job.points.box, job.cell) if job.cell else classes.grid, job.area)
     check_size(grid, job.points.crs, MOST_HEIGHTS)
@@ -197,7 +186,8 @@ def cut_contours(job: ExportJob, cell: float | None) -> Contours:
     return clip_contours(trace_contours(terrain, job.request.interval, cell, job.work), job.area)
 
 
-def _export_contours(job: ExportJob) -> str:
+def export_contours(job: ExportJob) -> str:
+    """Writes the contours of the terrain."""
     with job.new_file() as path:
         contours = cut_contours(job, job.cell)
         job.write(contours, path)
@@ -207,7 +197,8 @@ def _export_contours(job: ExportJob) -> str:
     return f"{pluralize(contours.lines.num_rows, 'contour')} every {contours.interval}, from {source}{remark}"
 
 
-def _export_buildings(job: ExportJob) -> str:
+def export_buildings(job: ExportJob) -> str:
+    """Writes the footprints of the buildings."""
     footprints = load_footprints(job.find_folder(Product.CLASSES), job.points.crs, job.area)
     if not job.is_from_dense(Product.CLASSES):
         run = quote(job.run.root)
@@ -218,7 +209,8 @@ def _export_buildings(job: ExportJob) -> str:
     return f"{pluralize(footprints.num_rows, 'building')}, {area_m2:.0f} m² in all"
 
 
-def _export_seamlines(job: ExportJob) -> str:
+def export_seamlines(job: ExportJob) -> str:
+    """Writes the part of the orthophoto that each photo gives."""
     from epitransfer.pipeline.products.rasters.ortho.sources import SOURCES_FILE, MosaicSources  # noqa: PLC0415 - it imports GDAL
 
     parts = dict(MosaicSources.load(job.find_folder(Product.ORTHOPHOTO) / SOURCES_FILE).trace(job.area))
@@ -254,7 +246,8 @@ def cut_mosaic(job: ExportJob, product: Product, path: Path | None = None) -> tu
     return path, str(OrthophotoSummary(facts.photos, grid, facts.cell_m, facts.sigma_m, coverage))
 
 
-def _export_mosaic(job: ExportJob) -> str:
+def export_mosaic(job: ExportJob) -> str:
+    """Writes the orthophoto, or a mosaic of measured values."""
     product = job.request.product
     if job.request.index is Index.VARI:
         return _export_vari(job)
@@ -275,7 +268,8 @@ def _export_vari(job: ExportJob) -> str:
     return f"{VARI_MEANING}; {summary}"
 
 
-def _export_tiles(job: ExportJob) -> str:
+def export_tiles(job: ExportJob) -> str:
+    """Writes the orthophoto in tiles."""
     transform = load_transform(job.run, job.points)
     with job.new_file() as path:
         orthophoto, summary = cut_mosaic(job, Product.ORTHOPHOTO)
@@ -294,8 +288,20 @@ def cut_mesh(job: ExportJob) -> MeshModel:
     return clip_mesh(model, job.area, job.work)
 
 
-def _export_mesh(job: ExportJob) -> str:
+def export_mesh(job: ExportJob) -> str:
+    """Writes the textured mesh."""
     with job.new_file() as path:
         model = cut_mesh(job)
         job.write(model, path, job.request.to.stem, job.work)
     return model.describe()
+
+
+def export_volumes(job: ExportJob) -> str:
+    """Writes the volume in each outline."""
+    found = job.reader.measure(job.request)
+    warn_of_outlines(found)
+    with job.new_file() as path:
+        job.write(found.areas, found.skipped, path, crs=CRS(found.crs_wkt))
+    doubts = len(found.skipped) + sum(bool(one.warning) for one in found.areas)
+    remark = f"; {pluralize(doubts, 'warning')}" if doubts else ""
+    return f"{pluralize(len(found.areas), 'volume')} from {found.points} points{remark}"

@@ -16,7 +16,6 @@ from epitransfer.pipeline.core.files.layout import ORTHOPHOTO_FILE, PRODUCTS
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.core.progress import pluralize, say
 from epitransfer.pipeline.inputs.readers.text.outlines import SkippedOutline, outline_files, read_outlines
-from epitransfer.pipeline.products.exports.files import new_file
 from epitransfer.pipeline.products.measuring.areas import Area, place_outlines
 from epitransfer.pipeline.products.measuring.volume import Volume
 from epitransfer.pipeline.products.report.letterhead import load_letterhead
@@ -27,7 +26,7 @@ from epitransfer.stages.commands.export_job import ExportJob
 from epitransfer.stages.commands.run_volumes import measure_run, warn_of_outlines
 from epitransfer.stages.engine.lineage import find_outdated, list_finished_stages
 from epitransfer.stages.engine.registry import STAGES
-from epitransfer.stages.engine.results import check_same_results, check_unchanged
+from epitransfer.stages.engine.results import check_unchanged
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.runner import configuration_key_parts
 from epitransfer.stages.engine.workflow import find_configuration, stored_configuration, temperature_settings
@@ -60,14 +59,10 @@ def export_pdf(job: ExportJob) -> str:
     """Writes the PDF, and returns a line on it."""
     from epitransfer.pipeline.products.report.pdf import PrintedReport  # noqa: PLC0415 - slow, and no other product needs it
 
-    request = job.request
     run, options = load_shown_run(job)
-    with new_file(
-        request.to, None, overwrite=job.overwrite, export_format=request.format, provenance=job.provenance
-    ) as path:
+    with job.new_file() as path:
         printed = PrintedReport.compose(run, options, job.verdict)
         pages = printed.write(path)
-        check_same_results(job.run)
     measured = sum(isinstance(one, Volume) for one in options.volumes)
     volumes = f", with {pluralize(measured, 'volume')}" if measured else ""
     return f"report of {pluralize(pages, 'page')}{volumes}; {printed.overview.gaps}".rstrip(".; ")

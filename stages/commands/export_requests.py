@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from epitransfer.pipeline.core.errors import UsageError
 from epitransfer.pipeline.core.export_settings import (
     LARGEST_CELL_M,
+    OWN_PRODUCT,
     SMALLEST_CELL_M,
     ContourInterval,
+    ExportFile,
+    ExportOptions,
     Index,
     Product,
+    ProductOptions,
     VolumeBase,
     parse_base,
 )
@@ -22,32 +25,22 @@ from epitransfer.pipeline.core.points.class_codes import PointClass, parse_class
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.products.exports.formats import ExportFormat, FormatKind, find_format
 from epitransfer.pipeline.quality.verdict import Judgement
+from epitransfer.stages.commands.export_needs import MOSAICS, ProductRow, find_row
 from epitransfer.stages.engine.run_folder import output_name
 
-NO_MAPS = (Product.CAMERA, Product.REPORT, Product.PAIR)
-_WITHOUT_UNIT = (Product.POINTS, Product.DENSE, Product.MESH, *NO_MAPS)
 
-
-@dataclass(frozen=True, slots=True)
-class ExportRequest:
-    """One file to write, with options that fit together."""
+class ExportRequest(ExportOptions):
+    """An `ExportFile` whose texts are parsed, and whose options fit together."""
 
     to: Path
     product: Product
-    crs: str | None
-    cell_m: float | None
     interval: ContourInterval | None
-    max_quality: int | None
-    area: Path | None = None  # a file of outlines
-    base: VolumeBase | None = None  # of volumes
-    lossless: bool = False
-    index: Index | None = None
-    classes: tuple[PointClass, ...] = ()  # of the points to write; none for all
-    with_photos: bool = False  # of a web map
-    max_depth_m: float | None = None  # of depth maps
-    plain: bool = False  # a LAS or LAZ file without extra bytes
-    pair: str | None = None  # its id; None for a typical one
-    max_sigma_m: float | None = None  # of the heights of the points to write
+    area: Path | None  # a file of outlines
+    base: VolumeBase | None  # of volumes
+    index: Index | None
+    classes: tuple[PointClass, ...]  # of the points to write; none for all
+    overwrite: bool
+    renews: bool  # as in `Provenance`
 
     @property
     def format(self) -> ExportFormat:
@@ -55,22 +48,41 @@ class ExportRequest:
         return find_format(self.to, self.product)
 
     @property
-    def is_raster(self) -> bool:
-        """Whether the file is a raster."""
-        return self.format.kind is FormatKind.RASTER
+    def row(self) -> ProductRow:
+        """Its row in the table of products."""
+        return find_row(self.product, self.format.kind)
 
     @property
-    def is_model(self) -> bool:
-        """Whether it is a folder with a COLMAP model."""
-        return self.format.kind is FormatKind.MODEL
+    def needed_products(self) -> dict[Product, ProductOptions]:
+        """The products of its row, with the options that their stages must run with."""
+        if self.format.has_classes:
+            # A point has one class, whatever CRS, area or quality is asked for.
+            return dict.fromkeys(self.row.products, OWN_PRODUCT)
+        # The VARI is computed from the colours.
+        needed = (
+            Product.ORTHOPHOTO if one is Product.INDEX and self.index is Index.VARI else one
+            for one in self.row.products
+        )
+        return {one: self._choose_options(one) for one in needed}
+
+    def _choose_options(self, product: Product) -> ProductOptions:
+        options = ProductOptions(self.crs, self.max_quality)
+        if product is self.product is Product.MESH:
+            # It lies in the local frame, and its writers convert it.
+            options = replace(options, crs=None, cell_m=self.cell, has_levels=self.format.has_levels)
+        elif product in MOSAICS:
+            index = self.index if product is Product.INDEX else None
+            options = replace(options, cell_m=self.cell, lossless=self.lossless, values=product, index=index)
+        # The run keeps its own products whole. Others serve only their exports.
+        return options if options == OWN_PRODUCT else replace(options, area=self.area)
 
     def check_unit(self, facts: IngestFacts) -> None:
-        """Raises an error if the file needs metres, and the map has no unit. A GIS would measure a raster in metres."""
-        if self.product not in _WITHOUT_UNIT:
+        """Raises an error if the file needs metres, and the map has no unit."""
+        if self.row.needs_unit:
             check_unit(facts, f"the export of the {self.product}", self.to)
         if self.classes:
             check_unit(facts, "--classes", self.to)
-        if self.max_sigma_m:
+        if self.max_sigma:
             check_unit(facts, "--max-sigma", self.to)
         if self.crs and self.crs.strip().lower() not in ("auto", "local"):
             check_unit(facts, "--crs", self.to)
@@ -86,91 +98,61 @@ class Export:
     verdict: Judgement | None = None
 
 
-def check_request(
-    run: Path,
-    to: Path,
-    product: str | None,
-    crs: str | None,
-    cell_m: float | None,
-    interval: float | str | None,
-    max_quality: int | None,
-    *,
-    area: Path | None = None,
-    base: str | float | None = None,
-    lossless: bool = False,
-    index: str | None = None,
-    classes: str | int | Sequence[int] | None = None,
-    with_photos: bool = False,
-    max_depth: float | None = None,
-    plain: bool = False,
-    pair: str | None = None,
-    max_sigma: float | None = None,
-) -> ExportRequest:
-    """The request with these options; raises a UsageError if one is invalid or has no meaning for the product."""
+def check_request(run: Path, file: ExportFile, *, overwrite: bool = False, renews: bool = False) -> ExportRequest:
+    """The request for a file; raises a UsageError if an option is invalid or has no meaning for the product."""
+    to, index = Path(file.to), file.index and file.index.lower()
     check_destination(run, to)
-    product, index = product or (index and Product.INDEX), index and index.lower()
-    levels = None if interval is None else ContourInterval.parse(interval)
-    usual = find_format(to, product).products[0]
-    chosen = Product(product or usual)
-    is_volumes = chosen is Product.VOLUMES
-    is_site = chosen is Product.WEBMAP
-    if area and chosen is Product.CAMERA:
+    interval = None if file.interval is None else ContourInterval.parse(file.interval)
+    named = file.product or (Product.INDEX if index else None)
+    export_format = find_format(to, named)
+    product = named or export_format.products[0]
+    options = find_row(product, export_format.kind).options
+    if file.area and product is Product.CAMERA:
         say("note: --area changes nothing in a lens")
-    request = ExportRequest(
-        to, chosen, crs, cell_m, levels, max_quality, area, parse_base(base) if is_volumes else None, lossless,
-        Index(index if index in list(Index) else Index.NDVI) if chosen is Product.INDEX or is_site else None,
-        () if classes is None else parse_classes(classes),
-        with_photos=with_photos, max_depth_m=max_depth, plain=plain, pair=pair, max_sigma_m=max_sigma,
-    )  # fmt: skip
-    contours, is_map = request.product is Product.CONTOURS, request.product not in NO_MAPS
-    is_tiles = request.format.kind is FormatKind.TILES
-    has_cells = request.is_raster or contours or is_tiles or is_site or chosen in (Product.MESH, Product.SEAMLINES)
-    is_photo = chosen is Product.ORTHOPHOTO and to.suffix.lower() in (".tif", ".tiff")
-    takes_classes = request.format.has_classes and chosen is not Product.TERRAIN
-    checks = (
-        ("--cell", cell_m, has_cells, "this option only for a .tif file, tiles, a mesh, contours or seamlines"),
-        ("--crs", crs, not is_site, "no --crs: a web map has that of the run, which ingest.crs sets"),
-        (
-            "--crs",
-            crs,
-            not (is_tiles or request.format.has_levels),
-            f"no --crs: a {to.suffix} file always has the same one",
-        ),
-        ("--cell", cell_m, SMALLEST_CELL_M <= (cell_m or 0.0) <= LARGEST_CELL_M, "metres above 0, at most 1000"),
-        ("--interval", interval, contours or is_site, "this option only with --product contours"),
-        ("--max-quality", max_quality, max_quality in range(1, 5), "1 (only the best points) to 4 (all)"),
-        ("--max-quality", max_quality, is_map, f"this option only for a map, not for the {request.product}"),
-        ("--max-sigma", max_sigma, (max_sigma or 0.0) > 0.0, "metres above 0"),
-        ("--max-sigma", max_sigma, request.format.kind is FormatKind.POINTS, "this option only for a format of points"),
-        ("--crs", crs, is_map, f"this option only for a map, not for the {request.product}"),
-        ("--crs", crs, not isinstance(request.base, Path), "no CRS with a GeoTIFF as base: that of the file is used"),
-        ("--area", area or "none", area or not is_volumes, "a file with an outline around each pile"),
-        ("--base", base, is_volumes, "this option only with --product volumes"),
-        ("--index", index, chosen is Product.INDEX or is_site, "this option only with --product index"),
-        ("--index", index, index in list(Index), ", ".join(Index)),
-        ("--classes", classes, takes_classes, "this option only with --product points or dense, in a format of points"),
-        ("--lossless", lossless or None, is_photo, "this option only for the orthophoto in a .tif file"),
-        ("--max-depth", max_depth, chosen is Product.DEPTHS, "this option only with --product depths"),
-        ("--max-depth", max_depth, (max_depth or 0.0) > 0.0, "metres above 0"),
-        (
-            "--plain",
-            plain or None,
-            request.format.can_be_plain,
-            "this option only for a .las or .laz file, not for COPC",
-        ),
-        ("--pair", pair, chosen is Product.PAIR, "this option only with --product pair"),
-        ("--area", area, chosen is not Product.PAIR, "no area for a pair: it shows whole photos"),
-        ("--with-photos", with_photos or None, is_site, "this option only with --product webmap"),
-    )
-    for option, value, valid, expected in checks:
-        if value is not None and not valid:
-            raise UsageError("E-EXPORT-11", f"invalid {option}", where=str(to), found=str(value), expected=expected)
-    if crs is not None and crs.strip().lower() not in ("auto", "local"):
-        from epitransfer.pipeline.core.geodesy.crs import parse_crs  # noqa: PLC0415 - slow, and `--help` does not need it
-
-        parse_crs(crs, f"--crs of {to.name}")
+    parsed = {
+        "to": to,
+        "product": product,
+        "interval": interval,
+        "area": Path(file.area) if file.area else None,
+        "base": parse_base(file.base) if "base" in options else None,
+        "index": Index(index if index in list(Index) else Index.NDVI) if "index" in options else None,
+        "classes": () if file.classes is None else parse_classes(file.classes),
+    }
+    request = ExportRequest.model_construct(**(dict(file) | parsed), overwrite=overwrite, renews=renews)
+    _check_options(request, dict(file) | {"index": index, "area": request.area})
     _check_inputs(request)
     return request
+
+
+def _check_options(request: ExportRequest, given: dict[str, object]) -> None:
+    product, export_format = request.product, request.format
+    uses = ExportFile.describe_uses(product)
+    has_own_crs = export_format.kind is FormatKind.TILES or export_format.has_levels
+    checks = (
+        ("crs", product is not Product.WEBMAP, "no --crs: a web map has that of the run, which ingest.crs sets"),
+        ("crs", not has_own_crs, f"no --crs: a {request.to.suffix} file always has the same one"),
+        ("max_quality", request.max_quality in range(1, 5), "1 (only the best points) to 4 (all)"),
+        ("max_sigma", (request.max_sigma or 0.0) > 0.0, "metres above 0"),
+        *((name, name in request.row.options, text) for name, text in uses.items()),
+        ("cell", SMALLEST_CELL_M <= (request.cell or 0.0) <= LARGEST_CELL_M, "metres above 0, at most 1000"),
+        ("crs", not isinstance(request.base, Path), "no CRS with a GeoTIFF as base: that of the file is used"),
+        ("area", request.area is not None, "a file with an outline around each pile"),
+        ("index", given["index"] in list(Index), ", ".join(Index)),
+        ("max_depth", (request.max_depth or 0.0) > 0.0, "metres above 0"),
+        ("plain", export_format.can_be_plain, uses["plain"]),
+    )
+    if product is Product.VOLUMES:
+        given = given | {"area": request.area or "none"}
+    for name, is_valid, expected in checks:
+        if given[name] is not None and given[name] is not False and not is_valid:
+            raise UsageError(
+                "E-EXPORT-11", f"invalid --{name.replace('_', '-')}", where=str(request.to), found=str(given[name]),
+                expected=expected,
+            )  # fmt: skip
+    if request.crs is not None and request.crs.strip().lower() not in ("auto", "local"):
+        from epitransfer.pipeline.core.geodesy.crs import parse_crs  # noqa: PLC0415 - slow, and `--help` does not need it
+
+        parse_crs(request.crs, f"--crs of {request.to.name}")
 
 
 def _check_inputs(request: ExportRequest) -> None:

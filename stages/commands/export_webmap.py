@@ -50,14 +50,14 @@ from epitransfer.stages.engine.workflow import stored_configuration, temperature
 _VARI_PIXELS = 4
 
 
-def export_web_map(job: ExportJob, map_key: str) -> str:
-    """Writes the folder. `map_key` stands for its data: with a new title or logo, only page and PDF are made again."""
-    request = job.request
+def export_web_map(job: ExportJob) -> str:
+    """Writes the folder. With a new title or logo, only page and PDF are made again."""
+    request, map_key = job.request, job.map_key
     job.open_run(Product.ORTHOPHOTO)
     run, options = load_shown_run(job)
     # The points show their distances to the LiDAR of the score.
     whole_key = digest_json([map_key, run.records["score"]["key"]]) if _find_lidar_settings(job, run) else map_key
-    with new_folder(request.to, overwrite=job.overwrite, provenance=job.provenance) as folder:
+    with new_folder(request.to, overwrite=request.overwrite, provenance=job.provenance) as folder:
         if not (site := _keep_data(job, whole_key, folder)):
             site = _write_data(job, run, folder)
             # If the tiles could not be read, the next export tries again.
@@ -70,7 +70,7 @@ def export_web_map(job: ExportJob, map_key: str) -> str:
 
 def _keep_data(job: ExportJob, map_key: str, folder: Path) -> Entry | None:
     """Takes over the data of the earlier export, if these are whole and still right."""
-    earlier = Destination(job.request.to, job.request.format, job.overwrite, job.provenance)
+    earlier = Destination(job.request.to, job.request.format, job.request.overwrite, job.provenance)
     if not (files := earlier.list_whole_files()) or (site := read_site(job.request.to)).get("map_key") != map_key:
         return None
     (folder / FILES).mkdir()

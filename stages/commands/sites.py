@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from epitransfer.pipeline.core.errors import run_checks
-from epitransfer.pipeline.core.export_settings import Product
+from epitransfer.pipeline.core.export_settings import ExportFile, Product
 from epitransfer.pipeline.core.workers.machine import choose_jobs
 from epitransfer.pipeline.quality.verdict import warn_of_verdict
 from epitransfer.stages.commands.export_requests import check_request
@@ -58,9 +58,9 @@ def write_site(run: Path, place: Path, jobs: int, *, strict: bool) -> None:
         # The workflow writes it, with its own options.
         judge_delivery(folder, strict=strict).require()
         return
-    area = Path(config.area) if config and config.area else None
-    request = check_request(run, place, Product.WEBMAP, None, None, None, None, area=area)
+    file = ExportFile(to=str(place), product=Product.WEBMAP, area=config and config.area)
+    request = check_request(run, file, renews=True)
     request.check_unit(folder.facts.ingest)
     with open_exporter(run, jobs, None, strict=strict) as exporter:
-        done = exporter.write(request, overwrite=False, renews=True)
+        done = exporter.write(request)
     typer.echo(f"{done.path}: {done.summary}{warn_of_verdict(done.verdict)}")

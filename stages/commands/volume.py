@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from epitransfer.pipeline.core.export_settings import Product, parse_base
+from epitransfer.pipeline.core.export_settings import ExportFile, Product, parse_base
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.quality.verdict import Judgement, result_fields, warn_of_verdict
 from epitransfer.stages.commands.export_requests import check_request
@@ -56,10 +56,11 @@ def command(
     else:
         from epitransfer.stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow; `--help` does not need it
 
-        request = check_request(run, to, Product.VOLUMES, None, None, None, None, area=area, base=base)
+        file = ExportFile(to=str(to), product=Product.VOLUMES, area=str(area), base=base)
+        request = check_request(run, file, overwrite=overwrite)
         with open_exporter(run, 1, None, strict=strict) as exporter:
-            say(f"{to}: {exporter.write(request, overwrite=overwrite).summary}")
-            found = exporter.measure(run, area, parse_base(base), None, None)
+            say(f"{to}: {exporter.write(request).summary}")
+            found = exporter.reader.measure(request)
             judgement = exporter.judge().judgement
     _print_volumes(run, found, judgement, as_json=as_json)
 

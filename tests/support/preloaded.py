@@ -14,6 +14,7 @@ _LATE_IMPORTS = (
     "pyarrow.acero",
     "pyarrow.dataset",
     "pyogrio",
+    "epitransfer.stages.commands.export_photos",
     "epitransfer.stages.commands.export_products",
     "epitransfer.stages.commands.export_webmap",
 )

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from epitransfer.pipeline.core.errors import UsageError
+from epitransfer.pipeline.core.export_settings import ExportFile
 from epitransfer.pipeline.core.extras import EXTRAS
 from epitransfer.pipeline.products.exports.formats import FORMATS, ExportFormat, describe_formats, find_format
 from epitransfer.stages.commands.export_requests import check_request
@@ -29,7 +30,7 @@ def test_every_row_is_reached_and_fits_its_writer(row: ExportFormat) -> None:
     ("name", "product"), [("a.gpkg", "points"), ("a.colmap", "points"), ("a.tiff", "surface"), ("a.dxf", "contours")]
 )
 def test_the_suffix_chooses_the_product(tmp_path: Path, name: str, product: str) -> None:
-    assert check_request(tmp_path / "run", tmp_path / name, None, None, None, None, None).product == product
+    assert check_request(tmp_path / "run", ExportFile(to=str(tmp_path / name))).product == product
 
 
 @pytest.mark.parametrize(

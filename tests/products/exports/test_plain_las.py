@@ -5,6 +5,7 @@ import numpy as np
 import pytest
 
 from epitransfer.pipeline.core.errors import UsageError
+from epitransfer.pipeline.core.export_settings import ExportFile
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.products.exports.las import write_copc, write_las
 from epitransfer.stages.commands.export_requests import check_request
@@ -34,7 +35,7 @@ def test_a_plain_file_has_the_same_points_without_extra_bytes(points, tmp_path, 
 @pytest.mark.parametrize("name", ["a.copc.laz", "a.ply"])
 def test_other_formats_cannot_be_plain(tmp_path, name):
     with pytest.raises(UsageError, match="--plain"):
-        check_request(tmp_path / "run", tmp_path / name, None, None, None, None, None, plain=True)
+        check_request(tmp_path / "run", ExportFile(to=str(tmp_path / name), plain=True))
 
 
 @pytest.mark.slow

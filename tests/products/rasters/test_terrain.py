@@ -11,7 +11,7 @@ import shapely
 from pyproj import CRS
 
 from epitransfer.pipeline.core.errors import EmptyResultError, UsageError
-from epitransfer.pipeline.core.export_settings import ContourInterval
+from epitransfer.pipeline.core.export_settings import ContourInterval, ExportFile
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.products.exports import las
@@ -41,7 +41,7 @@ def terrain(run: Path) -> TerrainModel:
 
 @pytest.mark.slow
 def test_houses_and_trees_go_and_a_pile_stays(run: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    export_product(run, tmp_path / "t.tif", product="terrain", cell=0.8)
+    export_product(run, ExportFile(to=str(tmp_path / "t.tif"), product="terrain", cell=0.8))
     assert capfd.readouterr().out == ""
     with rasterio.open(tmp_path / "t.tif") as file:
         assert (file.descriptions, file.res) == (("height", "sigma_height", "filled"), (0.8, 0.8))
@@ -126,7 +126,7 @@ def test_contours_cross_tiles_and_skip_loops_of_noise(monkeypatch: pytest.Monkey
 @pytest.mark.parametrize("name", ["p.las", "p.copc.laz"])
 def test_ground_has_class_2(run: Path, tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(las, "_BRANCH_POINTS", 3000)
-    export_product(run, tmp_path / name, max_quality=1)
+    export_product(run, ExportFile(to=str(tmp_path / name), max_quality=1))
     read = laspy.read(tmp_path / name)
     xy, classes = read.xyz[:, :2] - CORNER, np.asarray(read.classification)
     assert (len(xy), {*read.quality}) == (PointDataset(run / "points").rows // 2, {1})
@@ -149,10 +149,10 @@ def test_bare_hills_are_ground(tmp_path: Path, count: int) -> None:
 
 def test_a_few_points_are_exported_but_give_no_terrain(tmp_path: Path) -> None:
     write_heights(tmp_path / "points", np.arange(8.0).reshape(4, 2), np.zeros(4))
-    export_product(tmp_path, tmp_path / "p.las")
+    export_product(tmp_path, ExportFile(to=str(tmp_path / "p.las")))
     assert list(laspy.read(tmp_path / "p.las").classification) == [1] * 4
     with pytest.raises(EmptyResultError, match="E-EXPORT-10"):
-        export_product(tmp_path, tmp_path / "t.tif", product="terrain")
+        export_product(tmp_path, ExportFile(to=str(tmp_path / "t.tif"), product="terrain"))
 
 
 @pytest.mark.parametrize(("name", "interval", "step_m"), [("c.gpkg", 1, 1.0), ("c.dxf", "2ft", 0.6096)])
@@ -189,10 +189,10 @@ def test_options_are_metres_in_a_crs_in_feet(tmp_path: Path) -> None:
     x, y = np.random.default_rng(0).uniform(0.0, 200.0, (2, 4000))
     columns = synthetic_columns(4000) | {"x": x + 1.1e7, "y": y + 3.7e6, "z": 300.0 + 0.1 * x}
     write_points(tmp_path / "points", columns, CRS("EPSG:2284+6360"))
-    export_product(tmp_path, tmp_path / "t.tif", product="terrain", cell=1.0)
+    export_product(tmp_path, ExportFile(to=str(tmp_path / "t.tif"), product="terrain", cell=1.0))
     with rasterio.open(tmp_path / "t.tif") as file:
         assert file.res[0] == pytest.approx(3937 / 1200)
-    export_product(tmp_path, tmp_path / "c.dxf", interval="5ft")
+    export_product(tmp_path, ExportFile(to=str(tmp_path / "c.dxf"), interval="5ft"))
     xyz = shapely.get_coordinates(geopandas.read_file(tmp_path / "c.dxf").geometry, include_z=True)
     assert {*xyz[:, 2]} == {305.0, 310.0, 315.0}
     words = (tmp_path / "c.dxf").read_text().split()

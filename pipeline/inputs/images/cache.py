@@ -33,7 +33,8 @@ _SPARE_BYTES = 4 << 30
 
 def store_copies(cache: Path, sha256: str, data: bytes) -> None:
     """Decodes a photo and keeps both copies, unless an earlier run has done so; raises UnusablePhotoError."""
-    if _preview_file(cache, sha256).exists():
+    # A preview alone may be that of an earlier release, which found less damage.
+    if _preview_file(cache, sha256).exists() and _working_file(cache, sha256).exists():
         return
     colour = decode_reduced(data, WORKING_PX)
     _store_working_copy(colour, _working_file(cache, sha256))
@@ -87,7 +88,7 @@ def write_cache_file(file: Path, data: bytes) -> None:
 
 
 def _working_file(cache: Path, sha256: str) -> Path:
-    return cache / "working" / f"{sha256}.grey.npy"
+    return cache / "working" / f"{sha256}.npy"
 
 
 def _preview_file(cache: Path, sha256: str) -> Path:

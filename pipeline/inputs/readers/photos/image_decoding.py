@@ -21,6 +21,7 @@ from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Bytes
 from epitransfer.pipeline.core.library_warnings import ignore_warnings
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import UnusablePhotoError
 from epitransfer.pipeline.inputs.readers.photos.gyro_correction import correct_rows, read_gyro_track
+from epitransfer.pipeline.inputs.readers.photos.jpeg_damage import decode_checked_jpeg
 
 # Pillow warns of unusual tags and of large images. Real problems are exceptions.
 warnings.filterwarnings("ignore", module=r"PIL\.")
@@ -260,7 +261,7 @@ def _shown_bands(bands: Bands) -> AnyArray:
 def decode_reduced(data: bytes, least_px: int) -> Bytes:
     """Red, green and blue (height, width, 3), halved as often as the longer side keeps `least_px`.
 
-    JPEG files are reduced while they are decoded, which saves time and memory. A truncated file is an error.
+    JPEG files are reduced while they are decoded, which saves time and memory. A damaged file is an error.
     """
     if image_format(data) != "JPEG":
         return halve_to(decode_image(data, colour=True), least_px)
@@ -268,11 +269,12 @@ def decode_reduced(data: bytes, least_px: int) -> Bytes:
         width, height = image.size
         # With a factor that does not divide both sides, the decoder would add part of a pixel.
         exact = [k for k in _REDUCTIONS if width % k == height % k == 0 and max(width, height) >= k * least_px]
-        flags = _REDUCTIONS[max(exact, default=1)] | cv2.IMREAD_COLOR_RGB | cv2.IMREAD_IGNORE_ORIENTATION
-        pixels = cv2.imdecode(np.frombuffer(data, np.uint8), flags)
+        factor = max(exact, default=1)
+        pixels: AnyArray | None = decode_checked_jpeg(data, width // factor, height // factor)
         if pixels is None:
-            # OpenCV gives no reason; Pillow may.
-            image.load()
+            flags = _REDUCTIONS[factor] | cv2.IMREAD_COLOR_RGB | cv2.IMREAD_IGNORE_ORIENTATION
+            pixels = cv2.imdecode(np.frombuffer(data, np.uint8), flags)
+        if pixels is None:
             raise UnusablePhotoError(_UNDECODED)
     pixels = halve_to(np.asarray(pixels, np.uint8), least_px)
     track = read_gyro_track(data, width, height)

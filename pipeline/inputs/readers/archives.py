@@ -1,10 +1,10 @@
-"""Unpacks the `.zip` and `.gz` files in which portals hand out their tiles, once for each version of a file."""
+"""Unpacks the `.zip` and `.gz` files in which portals hand out their tiles."""
 
 from __future__ import annotations
 
 import gzip
+import re
 import shutil
-import uuid
 import zipfile
 import zlib
 from collections.abc import Iterator
@@ -16,6 +16,8 @@ from epitransfer.pipeline.core.files.digests import digest_json
 from epitransfer.pipeline.core.limits import UNPACKED_BYTES, check_limit
 
 PACKED_SUFFIXES = (".zip", ".gz")
+UNPACKED = "unpacked"
+_UNPACKED_NAME = re.compile(rf"/{UNPACKED}/[0-9a-f]{{16}}/.*")
 _CHUNK_BYTES = 1 << 24
 # An encrypted member raises a RuntimeError.
 _DAMAGED = (zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, EOFError, NotImplementedError, RuntimeError)
@@ -41,20 +43,29 @@ def _list_members(archive: zipfile.ZipFile) -> list[zipfile.ZipInfo]:
     return [member for member in files if not PurePosixPath(member.filename).name.startswith(".")]
 
 
-def unpack(path: Path, cache: Path) -> list[Path]:
-    """The files of an archive, in the cache of a run."""
+def unpack(path: Path, scratch: Path) -> list[Path]:
+    """The files of an archive, in a temporary folder. Their paths below it differ for each version of the archive."""
     state = path.stat()
-    folder = cache / "unpacked" / digest_json([str(path), state.st_size, state.st_mtime_ns])[:16]
-    if not folder.exists():
-        unfinished = folder.with_name(uuid.uuid4().hex)
-        unfinished.mkdir(parents=True)
-        try:
-            with _convert_errors(path):
-                _extract(path, unfinished)
-            unfinished.rename(folder)
-        finally:
-            shutil.rmtree(unfinished, ignore_errors=True)
+    version = digest_json([str(path), state.st_size, state.st_mtime_ns, state.st_ctime_ns])
+    folder = scratch / UNPACKED / version[:16]
+    # A stage that was interrupted may have left files there.
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(parents=True)
+    try:
+        with _convert_errors(path):
+            _extract(path, folder)
+    except BaseException:
+        shutil.rmtree(folder, ignore_errors=True)
+        raise
     return sorted(file for file in folder.rglob("*") if file.is_file())
+
+
+def name_version(file: Path) -> str:
+    """A text that changes with the content of a file. It stays if the file is unpacked again from the same archive."""
+    if unpacked := _UNPACKED_NAME.search(file.as_posix()):
+        return unpacked[0]
+    state = file.stat()
+    return f"{file.resolve()} {state.st_size} {state.st_mtime_ns} {state.st_ctime_ns}"
 
 
 def _extract(path: Path, folder: Path) -> None:

@@ -550,12 +550,12 @@ def _select_heights(files: Collection[str], suffixes: tuple[str, ...]) -> list[s
     return plain + [file for file in files if is_packed(file) and adds_heights(file)]
 
 
-def unpack_tiles(archive: Path, cache: Path) -> list[Path]:
+def unpack_tiles(archive: Path, scratch: Path) -> list[Path]:
     """The tiles of an archive, or else its rasters. Their sidecars lie beside them."""
-    files = unpack(archive, cache)
+    files = unpack(archive, scratch)
     # A `.gz` file holds only one, so its sidecars are outside.
     for beside in with_sidecars([archive])[1:]:
-        shutil.copy(beside, files[0].parent)
+        shutil.copyfile(beside, files[0].with_name(Path(beside).name))
     if not (tiles := _prefer_tiles([str(file) for file in files if not is_packed(file)])):
         raise InputError(
             "E-LIDAR-01", "no LiDAR tiles found", where=str(archive), found=list_first([one.name for one in files]),

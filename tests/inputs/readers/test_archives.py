@@ -3,12 +3,14 @@
 import gzip
 import zipfile
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.inputs.readers import archives
-from epitransfer.pipeline.inputs.readers.archives import unpack
+from epitransfer.pipeline.inputs.readers.archives import name_version, unpack
+from epitransfer.pipeline.inputs.readers.lidar.tile_copies import fetch_tiles
 
 CONTENT = bytes(range(256)) * 40
 
@@ -25,7 +27,7 @@ def pack(folder, suffix):
 
 
 @pytest.mark.parametrize("suffix", [".gz", ".zip"])
-def test_a_tile_is_unpacked_into_the_cache_alone(tmp_path, suffix):
+def test_a_tile_is_unpacked_into_the_given_folder_alone(tmp_path, suffix):
     (file,) = unpack(pack(tmp_path, suffix), tmp_path / "cache")
     assert (file.name, file.read_bytes()) == ("tile.las", CONTENT)
     assert file.resolve().is_relative_to(tmp_path / "cache")
@@ -46,3 +48,29 @@ def test_too_many_bytes_are_refused_and_leave_no_file(tmp_path, suffix, monkeypa
     with pytest.raises(InputError, match="unpack it yourself"):
         unpack(pack(tmp_path, suffix), tmp_path / "cache")
     assert not any((tmp_path / "cache" / "unpacked").iterdir())
+
+
+def test_a_stage_keeps_no_archive_in_the_cache_and_follows_its_sidecars(tmp_path):
+    work = SimpleNamespace(cache=tmp_path / "cache", scratch=tmp_path / "scratch", map=lambda *_, **__: ())
+    (of_earlier_release := work.cache / "unpacked" / "0123").mkdir(parents=True)
+    (of_earlier_release / "far.xyz").touch()
+    (archive := tmp_path / "dtm.xyz.gz").write_bytes(gzip.compress(CONTENT))
+    (crs := tmp_path / "dtm.prj").write_text("wrong")
+    crs.chmod(0o444)
+    (tile,) = fetch_tiles(work, [archive]).paths
+    assert tile.with_suffix(".prj").read_text() == "wrong"
+    assert tile.with_suffix(".prj").stat().st_mode & 0o200, "Windows cannot delete a file that is read only"
+    crs.chmod(0o644)
+    crs.unlink()
+    (tile,) = fetch_tiles(work, [archive]).paths
+    assert [file.name for file in tile.parent.iterdir()] == ["dtm.xyz"]
+    assert not any(work.cache.iterdir())
+
+
+def test_an_unpacked_file_has_the_version_of_its_archive(tmp_path):
+    archive = pack(tmp_path, ".gz")
+    (of_tie,) = unpack(archive, tmp_path / "refine")
+    (of_score,) = unpack(archive, tmp_path / "score")
+    archive.write_bytes(gzip.compress(CONTENT + b"more"))
+    (newer,) = unpack(archive, tmp_path / "score")
+    assert name_version(of_tie) == name_version(of_score) != name_version(newer)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 import numpy as np
 
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats
+from epitransfer.pipeline.inputs.readers.archives import name_version
 
 # No more is kept once the disk has less than this free: the results come first.
 _LEAST_FREE_BYTES = 10 << 30
@@ -42,8 +43,7 @@ class KeptReturns:
 
     def read(self, tile: Path, first: int, count: int, decoded: Iterable[DecodedChunk]) -> Iterable[DecodedChunk]:
         """The chunks of a piece. `decoded` is run only if they are not all kept."""
-        state = tile.stat()
-        key = f"{tile.resolve()} {state.st_size} {state.st_mtime_ns} {state.st_ctime_ns} {first}"
+        key = f"{name_version(tile)} {first}"
         folder = self._folder / hashlib.sha256(ascii(key).encode()).hexdigest()
         with suppress(OSError, ValueError, EOFError, zipfile.BadZipFile):
             kept = [_load(path) for path in sorted(folder.glob("*.npz"))]

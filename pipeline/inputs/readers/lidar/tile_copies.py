@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.core.workers.work import Work
-from epitransfer.pipeline.inputs.readers.archives import is_packed
+from epitransfer.pipeline.inputs.readers.archives import UNPACKED, is_packed
 from epitransfer.pipeline.inputs.readers.files import unpack_tiles
 from epitransfer.pipeline.inputs.readers.remote_copies import copy_remote_files
 
@@ -22,7 +23,12 @@ class TileFiles:
 
 
 def fetch_tiles(work: Work, files: Sequence[Path | str]) -> TileFiles:
-    """`files` are paths, and URLs as texts. An archive that cannot be used is an error if nothing else is there."""
+    """`files` are paths, and URLs as texts. An archive that cannot be used is an error if nothing else is there.
+
+    Archives stay unpacked only as long as the work lasts, or a season would hold each tile once for every flight.
+    """
+    # Releases up to 0.9 kept them.
+    shutil.rmtree(work.cache / UNPACKED, ignore_errors=True)
     urls = [file for file in files if isinstance(file, str)]
     sources = dict(zip(map(Path, copy_remote_files(work, urls)), urls, strict=True))
     every = [*(file for file in files if isinstance(file, Path)), *sources]
@@ -30,7 +36,7 @@ def fetch_tiles(work: Work, files: Sequence[Path | str]) -> TileFiles:
     errors = []
     for archive in filter(is_packed, every):
         try:
-            unpacked = unpack_tiles(archive, work.cache)
+            unpacked = unpack_tiles(archive, work.scratch)
         except InputError as error:
             errors.append(error)
         else:

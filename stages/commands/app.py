@@ -146,7 +146,7 @@ def _find_workflow_file(parameters: Mapping[str, Any]) -> Path | None:
     run = parameters.get("run") or parameters.get("out")
     if isinstance(run, tuple | list):
         run = run[0] if len(run) == 1 else None
-    if not run or any(parameters.get(source) for source in ("photos", "bags", "videos")):
+    if not run:
         return None
     file = import_quickly("epitransfer.stages.engine.run_folder").RunFolder(Path(run)).source.file
     return Path(file) if os.path.lexists(file) else None

@@ -28,7 +28,7 @@ from epitransfer.stages.engine.lineage import find_outdated, list_finished_stage
 from epitransfer.stages.engine.registry import STAGES
 from epitransfer.stages.engine.results import check_unchanged
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.runner import configuration_key_parts
+from epitransfer.stages.engine.stage_keys import configuration_key_parts
 from epitransfer.stages.engine.workflow import find_configuration, stored_configuration, temperature_settings
 
 if TYPE_CHECKING:

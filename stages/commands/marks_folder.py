@@ -34,8 +34,8 @@ from epitransfer.pipeline.products.rasters.ortho.views import sample_points
 from epitransfer.pipeline.products.report.marks_page import render_marks_page
 from epitransfer.pipeline.quality.findings import find_loose_placement
 from epitransfer.pipeline.quality.verdict import result_fields
-from epitransfer.stages.engine.advice.archived_runs import check_photos
 from epitransfer.stages.engine.delivery import judge_map
+from epitransfer.stages.engine.missing_sources import check_photos
 from epitransfer.stages.engine.results import open_points
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.workflow import stored_configuration, warn_if_stale

@@ -22,7 +22,7 @@ from epitransfer.pipeline.core.workers.machine import choose_jobs
 from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
 from epitransfer.pipeline.quality.assessment import assess
 from epitransfer.pipeline.quality.verdict import gap_fields, result_fields
-from epitransfer.stages.commands.export import add_exports, check_export_crs, check_exports
+from epitransfer.stages.commands.export import add_exports, check_export_crs, check_exports, list_due_exports
 from epitransfer.stages.commands.export_requests import Export
 from epitransfer.stages.commands.json_output import format_json
 from epitransfer.stages.commands.options import Strict
@@ -50,6 +50,7 @@ from epitransfer.stages.engine.workflow import (
     stored_sections,
     write_report,
 )
+from epitransfer.stages.engine.workflow_edits import read_edits, read_source
 
 Run = Annotated[Path, typer.Argument(help="Run folder.")]
 Overrides = Annotated[
@@ -170,21 +171,20 @@ def run_workflow(
     strict: bool = True,
     reference: str | None = None,
     offered_jobs: Callable[[], int] | None = None,
+    card: str = "",
 ) -> RunResult:
-    """Runs a workflow file, the default workflow for `sources`, or the stored one.
+    """Runs a workflow file or the stored one; in a new run folder, the default workflow for `sources`.
 
-    The caller shows the result, and then raises its refusal. `offered_jobs` is that of `GrowingExecutor`.
+    The caller shows the result, and then raises its refusal. `offered_jobs` is that of `GrowingExecutor`,
+    and `card` that of `WorkflowSource`.
     """
-    base = _base_layer(workflow, sources, folder)
-    by_hand = list(overrides)
-    by_hand.append(("default", {"dense": {}} if dense else {}))
+    base, source = _read_base(workflow, sources, folder, card)
+    by_hand: list[tuple[str, Sections]] = [*overrides, ("default", {"dense": {}} if dense else {})]
     if lidar:
         by_hand.insert(0, ("command line", absolute_paths({"score": {"lidar": lidar}}, CONFIG_MODELS, Path.cwd())))
     if reference:
-        by_hand.insert(0, ("command line", _tie_sections(reference, lidar, [base, *by_hand])))
-    configuration = resolve_workflow(workflow, by_hand) if workflow else resolve_settings([base, *by_hand])
-    if sources:
-        configuration = replace(configuration, source=WorkflowSource("", {}))
+        by_hand.insert(0, ("command line", _tie_sections(reference, lidar, [*base, *by_hand])))
+    configuration = replace(resolve_settings([*base, *by_hand]), source=source)
     if "ingest" not in configuration.sections:
         raise UsageError(
             "E-RUN-07",
@@ -203,6 +203,7 @@ def run_workflow(
         records = run_stages(
             folder, configuration, names, jobs=jobs, scheduler=scheduler, forced=first, preflight=preflight,
             products=[one.product for one in requests], offered_jobs=offered_jobs,
+            has_due_exports=lambda: bool(requests and list_due_exports(folder, configuration)),
             add_exports=partial(add_exports, requests, done, strict=strict) if requests else None,
         )  # fmt: skip
     clearance = _judge_stages(folder, configuration, records, strict=strict, has_exports=bool(requests))
@@ -286,7 +287,10 @@ def parse_command_line(set_: list[str] | None, device: str | None = None) -> lis
     return [("command line", parse_overrides(set_ or [], CONFIG_MODELS)), ("command line", chosen)]
 
 
-def _base_layer(workflow: Path | None, given: Mapping[str, Any], folder: RunFolder) -> tuple[str, Sections]:
+def _read_base(
+    workflow: Path | None, given: Mapping[str, Any], folder: RunFolder, card: str
+) -> tuple[list[tuple[str, Sections]], WorkflowSource | None]:
+    """The layers below those of `--set`, and the source, if a workflow file has something new to say."""
     if workflow is not None:
         if workflow.suffix.lower() != ".toml":
             raise UsageError(
@@ -303,18 +307,23 @@ def _base_layer(workflow: Path | None, given: Mapping[str, Any], folder: RunFold
                 found=str(workflow),
                 hint=f"--set ingest.{clash}=PATH",
             )
-        return workflow.name, load_workflow(workflow, CONFIG_MODELS)
-    if folder.workflow and not given:
-        return "run folder", stored_sections(folder)
-    if folder.workflow and not given.keys() & {"photos", "bags", "videos"}:
-        option = next(iter(given))
-        raise UsageError(
-            "E-RUN-09",
-            f"--{option} needs the sources too",
-            expected="--photos DIR, --bags FILE or --videos FILE",
-            hint=f"to change only this in the run: --set ingest.{option}=FILE",
-        )
-    return "command line", absolute_paths(_default_sections(given), CONFIG_MODELS, Path.cwd())
+        return [(workflow.name, load_workflow(workflow, CONFIG_MODELS))], read_source(workflow, card)
+    if not folder.workflow:
+        return [("command line", absolute_paths(_default_sections(given), CONFIG_MODELS, Path.cwd()))], None
+    stored = stored_sections(folder)
+    source, edits = (None, []) if folder.source.card else read_edits(folder)
+    if source and edits:
+        say(f"note: the run takes the edits of {source.file}")
+    if given and (kept := _list_other_settings(stored, given)):
+        say(f"note: the run keeps its settings {', '.join(kept)}. To take one back, add: --set {kept[0]}=none")
+    named = absolute_paths({"ingest": dict(given)}, CONFIG_MODELS, Path.cwd())
+    return [("run folder", stored), *edits, ("command line", named)], source if edits else None
+
+
+def _list_other_settings(stored: Sections, given: Mapping[str, Any]) -> list[str]:
+    named = {f"ingest.{key}" for key in given}
+    keys = (f"{name}.{key}" for name, section in stored.items() for key in section)
+    return [key for key in keys if key not in named]
 
 
 def _default_sections(given: Mapping[str, Any]) -> Sections:

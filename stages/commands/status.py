@@ -9,10 +9,11 @@ from typing import Annotated, Any
 
 import typer
 
-from epitransfer.pipeline.core.errors import OutOfDateError, UsageError
-from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.core.errors import OutOfDateError, UsageError, quote
+from epitransfer.pipeline.core.progress import list_first, say
 from epitransfer.pipeline.core.terminal import is_brief, show
 from epitransfer.pipeline.core.versions import installed_versions, list_used_libraries
+from epitransfer.pipeline.products.exports.records import ExportRecords
 from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
 from epitransfer.pipeline.quality.acceptance import Acceptance, acceptance_fields
 from epitransfer.pipeline.quality.assessment import assess
@@ -21,10 +22,10 @@ from epitransfer.stages.commands.export import list_due_exports
 from epitransfer.stages.commands.json_output import format_json
 from epitransfer.stages.commands.run_table import compare_runs, format_runs
 from epitransfer.stages.commands.summary import suggest_next, summarize_run
-from epitransfer.stages.engine.advice.archived_runs import describe_earlier_points
-from epitransfer.stages.engine.advice.rerun_advice import RerunAdvice
+from epitransfer.stages.engine.changes import Cause, list_changes
 from epitransfer.stages.engine.config import Configuration
 from epitransfer.stages.engine.delivery import find_acceptance, judge_delivery
+from epitransfer.stages.engine.migrations.wrong_results import describe_wrong_results, find_release, list_wrong_results
 from epitransfer.stages.engine.registry import STAGES
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.workflow import (
@@ -72,6 +73,8 @@ def command(
     }
     if workflow and folder.manifest and json.loads(json.dumps(configuration.overrides, default=str)) != folder.workflow:
         rows["workflow"] = _row("stale", f"the run has other settings than {workflow}")
+    elif edits := list_changes(folder, configuration, (), {Cause.WORKFLOW_FILE}):
+        rows["workflow"] = _row("stale", f"changed: {list_first([change.name for change in edits])}")
     if check:
         _check(folder, configuration, rows, as_json=as_json)
     else:
@@ -90,7 +93,6 @@ def _check(folder: RunFolder, configuration: Configuration, rows: dict[str, Any]
     records = {name: folder.stage_record(name) for name in rows.keys() & STAGES}
     refusal = find_failures(records, configuration) or ("fuse" in records and clearance.refusal)
     if refusal and not as_json:
-        # The Makefiles of 0.4.0 and 0.5.0 call `run`, and so fail, only if a line says that something is due.
         show(_list_stages({"delivery": _row("failed", f"{refusal.message}: {refusal.found}")})[0])
     if is_refused:
         clearance.require()
@@ -116,8 +118,7 @@ def _print_status(
     here = installed_versions()
     used = list_used_libraries(folder.manifest)
     others = {name: [version, here[name]] for name, version in used.items() if here.get(name, version) != version}
-    answer, warnings = describe_accuracy(records, acceptance), describe_earlier_points(records)
-    advice = RerunAdvice.of(folder)
+    answer, warnings = describe_accuracy(records, acceptance), describe_wrong_results(records)
     missing = _list_missing_sources(configuration)
     note_unused(folder)
     if as_json:
@@ -125,7 +126,7 @@ def _print_status(
         judged = {**result_fields(folder.judgement), "accuracy": answer, "gaps": gap_fields(folder.judgement)}
         judged["assessment"] = assess(folder.facts).to_json() if folder.judgement else None
         judged |= acceptance_fields(acceptance)
-        found = {"warnings": warnings, "run_again": advice.to_json(), "missing_sources": missing, "stages": rows}
+        found = {"warnings": warnings, "run_again": _advise(folder), "missing_sources": missing, "stages": rows}
         typer.echo(format_json({"run": str(folder.root), **written, **judged, **found, "other_libraries": others}))
         return
     if answer:
@@ -136,15 +137,28 @@ def _print_status(
     show("\n".join(_list_stages(rows)))
     if "fuse" in records and records["fuse"]["version"] < STAGES["fuse"].version:
         show(f"\nexport, volume and report use the results as they are: {records['fuse']['summary']}")
-    if lines := list(advice.describe()):
-        show("\n".join(["", *lines]))
+    if warnings:
+        show(f"\nThis run is from version {find_release(records) or 'unknown'}. Its results may be wrong:")
+        show("\n".join(f"  {text}" for text in warnings))
+        show(f"With the photos in place: epitransfer run --out {quote(folder.root)}. Then export again.")
     if others:
         listed = ", ".join(f"{name} {then} (here {now})" for name, (then, now) in others.items())
         say(f"note: a new run may give other bytes: this one had {listed}. See status --libraries")
     for key, path in missing.items():
         say(f"note: the files of {key} are gone: {path}")
-    for text in warnings:
-        say(f"warning: {text}")
+
+
+def _advise(folder: RunFolder) -> dict[str, Any]:
+    """Whether to run a map of an earlier version again, why, and which of its exports to write again then."""
+    records = folder.manifest.get("stages", {})
+    reasons = [row._asdict() for row in list_wrong_results(records)]
+    exports = [*map(str, ExportRecords(folder.root).read())] if reasons else []
+    return {
+        "answer": "yes" if reasons else "no",
+        "made_by": find_release(records),
+        "reasons": reasons,
+        "exports": exports,
+    }
 
 
 def _list_stages(rows: dict[str, Any]) -> list[str]:

@@ -34,8 +34,9 @@ _WINDOWS_ROOT = re.compile(r"[A-Za-z]:[\\/]|\\\\")
 class WorkflowSource:
     """What a workflow began with, before any setting was given by hand."""
 
-    file: str  # absolute; empty for the options of a command
-    sections: Sections  # as far as they come from that file
+    file: str = ""  # absolute; empty for the options of a command
+    typed: Sections | None = None  # its content, with the paths as they were typed; None from earlier versions
+    card: str = ""  # in a season: the folder of the flight, for which only `season` can take up an edit
 
 
 @dataclass(frozen=True, slots=True)

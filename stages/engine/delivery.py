@@ -10,17 +10,23 @@ from tempfile import TemporaryDirectory
 from epitransfer.pipeline.core.errors import EpiTransferError, OutOfDateError, UnusableMapError, quote
 from epitransfer.pipeline.core.export_settings import SurfaceCut
 from epitransfer.pipeline.core.facts import RunFacts
+from epitransfer.pipeline.core.flight_label import MAP_STAGES
 from epitransfer.pipeline.core.progress import list_first
 from epitransfer.pipeline.core.stage_records import replaced_inputs
 from epitransfer.pipeline.quality.accept_limits import check_acceptance
 from epitransfer.pipeline.quality.acceptance import Acceptance
 from epitransfer.pipeline.quality.verdict import Judgement, Verdict, is_unusable
-from epitransfer.stages.engine.changed_inputs import list_changed_inputs
+from epitransfer.stages.engine.changes import Cause, Change, list_changes
 from epitransfer.stages.engine.config import Configuration
+from epitransfer.stages.engine.registry import STAGES
 from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.stage_keys import SOURCES
 from epitransfer.stages.engine.workflow import find_configuration
 
 WAY_ROUND = "to deliver it all the same, add --no-strict (in Python: strict=False)"
+_OUTDATING = frozenset({Cause.SETTING, Cause.WORKFLOW_FILE, Cause.SOURCE, Cause.UPSTREAM})
+# An edit of these sections changes neither the map nor its verdict.
+_BESIDE_THE_MAP = ("export", "report", "sensitivity")
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,16 +106,38 @@ def _measure_surfaces(folder: RunFolder, facts: RunFacts, cuts: list[SurfaceCut]
 
 
 def _find_outdated(folder: RunFolder, configuration: Configuration) -> OutOfDateError | None:
-    if changed := list_changed_inputs(folder, configuration):
+    if changed := _list_outdating_changes(folder, configuration):
         found = f"changed since it was made: {list_first(changed)}"
     elif {"accept", "score"} <= configuration.sections.keys() and folder.judgement and not _is_scored(folder):
         found = "[accept] needs its score, which has not run on these points"
     else:
         return None
+    command = f"run --out {quote(folder.root)}"
+    if (card := Path(folder.source.card)).name and card.is_dir():
+        command = f"season {quote(Path(folder.source.file).parent)} --flight {quote(card.name)}"
     return OutOfDateError(
         "E-RUN-19", "the map is out of date; nothing was delivered", where=str(folder.root), found=found,
-        hint=f"update it: epitransfer run --out {quote(folder.root)}; or, {WAY_ROUND}",
+        hint=f"update it: epitransfer {command}; or, {WAY_ROUND}",
     )  # fmt: skip
+
+
+def _list_outdating_changes(folder: RunFolder, configuration: Configuration) -> list[str]:
+    """The names of the changes after which the map is not delivered.
+
+    A newer version leaves a map right, and so do inputs that are gone, and tables that were deleted to save space.
+    """
+    records = folder.manifest.get("stages", {})
+    # A result of earlier points or poses is not used. Only the finished map itself rests on all earlier stages.
+    chain = MAP_STAGES[: MAP_STAGES.index("fuse")] if folder.judgement else ()
+    used = [name for name in (*MAP_STAGES, "score") if name in chain or not replaced_inputs(records, name)]
+    stages = [STAGES[name] for name in used if name in configuration.sections]
+    changes = list_changes(folder, configuration, stages, _OUTDATING)
+    names = (_name_change(one) for one in changes if one.outdates and one.section not in _BESIDE_THE_MAP)
+    return list(dict.fromkeys(names))
+
+
+def _name_change(change: Change) -> str:
+    return f"the input files of {change.section}" if change.name == SOURCES else change.name
 
 
 def _is_scored(folder: RunFolder) -> bool:

@@ -34,7 +34,7 @@ def find_outdated(stage: Stage, folder: RunFolder, configuration: Configuration)
     for name in (name for name in records if name in read):
         used = records[name]["parts"]
         changed = [
-            *list_changes(records, name, stage.reads_facts),
+            *list_misfits(records, name, stage.reads_facts),
             *other_settings(records[name], name, chosen),
             *(key for key in chosen if key.startswith(f"{name}.") and _names_other_file(records, configuration, key)),
             *(table for other in found for table in records[other]["outputs"] if used.get(table, MISSING) != MISSING),
@@ -56,7 +56,7 @@ def list_finished_stages(folder: RunFolder) -> list[str]:
     return finished
 
 
-def list_changes(records: Records, stage: str, facts_of: Collection[str] = ()) -> list[str]:
+def list_misfits(records: Records, stage: str, facts_of: Collection[str] = ()) -> list[str]:
     """As `replaced_inputs`; for `dense`, also the settings in which it differs from the points that it has read."""
     changed = replaced_inputs(records, stage, facts_of)
     if stage == "dense":

@@ -25,10 +25,10 @@ from epitransfer.pipeline.core.workers.executors import (
     import_quickly,
     local_executor,
 )
-from epitransfer.stages.engine.advice.archived_runs import check_sources
 from epitransfer.stages.engine.config import Configuration
 from epitransfer.stages.engine.estimates import RunForecast, Workload, list_export_steps
 from epitransfer.stages.engine.lineage import find_outdated, list_finished_stages
+from epitransfer.stages.engine.missing_sources import check_sources
 from epitransfer.stages.engine.registry import (
     STAGES,
     fit_product,
@@ -38,8 +38,9 @@ from epitransfer.stages.engine.registry import (
     with_product_sections,
 )
 from epitransfer.stages.engine.run_folder import RunFolder, output_name
-from epitransfer.stages.engine.runner import predict_key, run_stage, stage_state
+from epitransfer.stages.engine.runner import run_stage, stage_state
 from epitransfer.stages.engine.stage import Stage
+from epitransfer.stages.engine.stage_keys import predict_key
 from epitransfer.stages.engine.tasks import Job, Scheduler, Task
 
 # The fields are those of the stage's record. Other stages show the first clause of their summary.
@@ -81,7 +82,7 @@ def fit_report_stage(folder: RunFolder, *, reads_orthophoto: bool | None = None)
         for table in earlier.outputs
         if (record := folder.stage_record(name)) and table not in record["outputs"]
     ]
-    return replace(stage, optional_inputs=(*stage.optional_inputs, orthophoto, *unwritten))
+    return replace(stage, optional_inputs=(*stage.optional_inputs, orthophoto, *unwritten, *folder.cleaned))
 
 
 def fit_stage(name: str, folder: RunFolder) -> Stage:
@@ -140,6 +141,7 @@ class RunPlan:
         self.records: dict[str, Any] = {}  # of the finished stages in the run folder
         self.forecast = RunForecast(Workload(0))
         self.has_stale_inputs = False
+        self.remade: Collection[str] = STAGES  # the stages that must write again what was cleaned, if it is needed
         self.exported: Sequence[str] = ()  # products, for the forecast
         self.check_later_stages: Callable[[Mapping[str, Any]], None] | None = None
         self.may_export: Callable[[], bool] = lambda: True  # asked when the map is finished
@@ -269,6 +271,8 @@ class RunPlan:
         return bool(self.configuration.source and self.configuration.source.file)
 
     def _is_fresh(self, stage: Stage, folder: RunFolder) -> bool:
+        if stage.name in self.remade and {*stage.outputs} & {*folder.cleaned}:
+            return False
         return stage_state(stage, folder, self.configuration).status == "fresh"
 
     def _has_points_to_report(self) -> bool:
@@ -416,6 +420,11 @@ class _TemporaryRun(RunFolder):
     def output_path(self, name: str) -> Path:
         """As `RunFolder.output_path`."""
         return self._outputs.get(name) or self._base.output_path(name)
+
+    @property
+    def cleaned(self) -> Sequence[str]:
+        """As `RunFolder.cleaned`."""
+        return [name for name in self._base.cleaned if name not in self._outputs]
 
     def commit(self, stage: str, work: Path, record: dict[str, Any]) -> list[Path]:
         """Records the outputs where they are."""

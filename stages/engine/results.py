@@ -20,9 +20,9 @@ from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.stage_records import digest_facts
 from epitransfer.pipeline.quality.assessment import assess
 from epitransfer.pipeline.quality.verdict import Judgement
-from epitransfer.stages.engine.advice.wrong_results import find_release
 from epitransfer.stages.engine.declared_run import DeclaredRun
-from epitransfer.stages.engine.lineage import list_changes, outdated_error, update_command
+from epitransfer.stages.engine.lineage import list_misfits, outdated_error, update_command
+from epitransfer.stages.engine.migrations.wrong_results import find_release
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.runner import damaged_table_error
 from epitransfer.stages.engine.workflow import note_earlier_version, stored_configuration
@@ -77,7 +77,7 @@ def _check_together(folder: RunFolder, stage: str) -> None:
             hint=update_command(folder, name),
         )  # fmt: skip
     for name in ("fuse", stage) if stage == "dense" else (stage,):
-        if changed := list_changes(folder.manifest.get("stages", {}), name):
+        if changed := list_misfits(folder.manifest.get("stages", {}), name):
             raise outdated_error(folder, name, changed, kind=OutOfDateError)
 
 
@@ -115,9 +115,7 @@ def _label_from_manifest(folder: RunFolder, stage: str) -> FlightLabel:
     records = folder.manifest.get("stages", {})
     version = records.get(stage, {}).get("versions", {}).get("epitransfer", "")
     # The first releases did not record it.
-    if not version and (release := find_release(records)):
-        version = release.name
-    return label_flight(records, stage, folder.output_path("frames"), version)
+    return label_flight(records, stage, folder.output_path("frames"), version or find_release(records) or "")
 
 
 def read_label(folder: RunFolder) -> FlightLabel:
@@ -172,7 +170,7 @@ def can_use_dense_points(folder: RunFolder) -> bool:
 
 def _dense_fits(folder: RunFolder) -> bool:
     records = folder.manifest.get("stages", {})
-    return "dense" in records and not (list_changes(records, "fuse") or list_changes(records, "dense"))
+    return "dense" in records and not (list_misfits(records, "fuse") or list_misfits(records, "dense"))
 
 
 def read_geoid(folder: RunFolder) -> Any:

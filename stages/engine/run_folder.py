@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 import shutil
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -107,8 +107,18 @@ class RunFolder:
     @property
     def source(self) -> WorkflowSource:
         """The file that this configuration comes from. Earlier versions did not record it."""
-        stored = self._follow_move(self.manifest.get("source", {}))
-        return WorkflowSource(stored.get("file", ""), stored.get("sections", {}))
+        stored = self.manifest.get("source", {})
+        root = self.root.resolve()
+        old_root = self.manifest.get("root", str(root))
+        # In the copy of a whole project, the run has kept its name, and has its own file.
+        follow = partial(follow_move, old_root=old_root, new_root=root, or_copy=Path(old_root).name == root.name)
+        file, card = follow(stored.get("file", "")), follow(stored.get("card", ""))
+        return WorkflowSource(file, stored.get("typed"), card)
+
+    @property
+    def cleaned(self) -> Sequence[str]:
+        """The outputs that `clean --intermediate` has deleted. They count as whole, and are made again on demand."""
+        return self._stored.get("cleaned", ())
 
     def _follow_move(self, value: Any) -> Any:
         if isinstance(value, dict):
@@ -168,10 +178,6 @@ class RunFolder:
         path = self.output_path(name)
         folders = {file.rpartition("/")[0] for file in entry.get("files", ())}
         return path.exists() and all((path / folder).is_dir() for folder in folders)
-
-    def is_intact(self, record: Mapping[str, Any]) -> bool:
-        """Whether the outputs of a record are unchanged."""
-        return not any(self.changed_file(name, entry) for name, entry in record["outputs"].items())
 
     def changed_file(self, name: str, entry: Mapping[str, Any]) -> Path | None:
         """The first missing or changed file of an output; None if there is none."""
@@ -242,11 +248,15 @@ class RunFolder:
     def save_workflow(self, sections: Mapping[str, Mapping[str, Any]], source: WorkflowSource | None = None) -> None:
         """Stores the configuration for later commands on this run folder."""
         unused = [name for name in _USED_ONLY_IF_NAMED if name in self._stored["stages"] and name not in sections]
-        self._update_manifest(workflow=sections, source=asdict(source or self.source), unused=unused)
+        self._update_manifest(workflow=sections, unused=unused, **({"source": asdict(source)} if source else {}))
+
+    def mark_cleaned(self, outputs: Iterable[str]) -> None:
+        """Records outputs that are about to be deleted."""
+        self._update_manifest(cleaned=sorted({*self.cleaned, *outputs}))
 
     def forget_results(self) -> None:
         """Drops the records of all stages, their unfinished work and the cache."""
-        self._update_manifest(stages={}, unused=[])
+        self._update_manifest(stages={}, unused=[], cleaned=[])
         self.save_stop(None)
         for folder in (self.root / STATE_FOLDER / "work", self.cache):
             shutil.rmtree(folder, ignore_errors=True)
@@ -324,7 +334,8 @@ class RunFolder:
                 self.digests.rename_folder(made, place)
             for parent in {self.root, *(self.output_path(name).parent for name in record["outputs"])}:
                 sync(parent)
-            self._update_manifest(stages={**self._stored["stages"], stage: record})
+            cleaned = [name for name in self.cleaned if name not in record["outputs"]]
+            self._update_manifest(stages={**self._stored["stages"], stage: record}, cleaned=cleaned)
         shutil.rmtree(pending)
         shutil.rmtree(replaced, ignore_errors=True)
         return moved
@@ -361,8 +372,9 @@ class RunFolder:
             "versions": installed_versions(),
             "root": str(self.root.resolve()),
             "workflow": self.workflow,
-            "source": asdict(self.source),
+            "source": self._stored.get("source", {}) | asdict(self.source),
             "unused": self._stored.get("unused", []),
+            "cleaned": self.cleaned or [],
             "stages": self._stored.get("stages", {}),
             **changes,
         }

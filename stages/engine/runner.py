@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -17,43 +16,35 @@ import pyarrow.parquet as pq
 from epitransfer.pipeline.core.errors import (
     EpiTransferError,
     InputError,
-    MissingDependencyError,
-    ResourceError,
     UsageError,
     quote,
 )
 from epitransfer.pipeline.core.files.digests import FileDigests, digest_json
 from epitransfer.pipeline.core.files.tables import check_table_files, parquet_files
 from epitransfer.pipeline.core.files.writing import write_whole
-from epitransfer.pipeline.core.flight_label import MAP_STAGES, list_inputs, list_origins
+from epitransfer.pipeline.core.flight_label import MAP_STAGES, list_inputs
 from epitransfer.pipeline.core.progress import ProgressReporter
-from epitransfer.pipeline.core.settings import StageConfig, is_path_field
-from epitransfer.pipeline.core.stage_records import MISSING, digest_facts
 from epitransfer.pipeline.core.versions import installed_versions
 from epitransfer.pipeline.core.workers.executors import Executor, release_freed_memory
 from epitransfer.pipeline.core.workers.machine import MemoryWatch
 from epitransfer.schemas import TABLES
+from epitransfer.stages.engine.changes import Cause, Change, list_changes
 from epitransfer.stages.engine.config import Configuration
 from epitransfer.stages.engine.lineage import (
-    FOR_LATER_STAGES,
     find_deleted,
     find_outdated,
     find_producer,
     is_optional,
-    names_same_files,
     needs_stage,
     outdated_error,
-    setting_for_key,
     update_command,
 )
 from epitransfer.stages.engine.run_folder import DATASETS, RunFolder, output_name
-from epitransfer.stages.engine.stage import Context, Stage, read_setting_part
+from epitransfer.stages.engine.stage import Context, Stage
+from epitransfer.stages.engine.stage_keys import list_key_parts, read_setting_parts
 
-# Keys that do not change the outputs: a stage stays fresh when they change.
-IGNORED_KEYS = frozenset({"max_failed_share"})
-# Fields of a record that depend on the machine, not on the outputs.
-PERFORMANCE_FIELDS = frozenset({"finished", "seconds", "timing", "peak_memory_mib", "versions", "checksum"})
-_SOURCE_PARTS = ("sources", "place of the sources")
+# A source that is gone changes no result, and a stage cannot take up an edit of the workflow file by itself.
+_NEED_RUN = frozenset(Cause) - {Cause.GONE, Cause.WORKFLOW_FILE}
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,160 +57,31 @@ class StageState:
     key_parts: Mapping[str, Any]  # everything the outputs depend on
 
 
-def stage_state(stage: Stage, folder: RunFolder, configuration: Configuration) -> StageState:
-    """Compares configuration and inputs of a stage with those of its last run."""
-    deleted = find_deleted(stage, folder)
-    parts = _key_parts(stage, folder, configuration, deleted)
+def stage_state(
+    stage: Stage, folder: RunFolder, configuration: Configuration, *, needs_sources: bool = False
+) -> StageState:
+    """Whether a stage must run. With `needs_sources`, it is also stale if its source files are gone."""
+    parts = list_key_parts(stage, folder, configuration, find_deleted(stage, folder))
     key = digest_json(parts)
-    record = folder.stage_record(stage.name)
     failure = folder.failure_file(stage.name, key)
     if failure.exists():
         return StageState("failed", failure.read_text(encoding="utf-8").splitlines()[0], key, parts)
-    if record is None:
+    if folder.stage_record(stage.name) is None:
         return StageState("missing", "never run", key, parts)
-    if record["version"] != stage.version:
-        when = "an earlier" if record["version"] < stage.version else "a later"
-        return StageState(
-            "stale", f"written by {when} version (stage version {record['version']}, now {stage.version})", key, parts
-        )
-    changed = _list_changed_parts(stage, folder, configuration, parts)
-    # A finished result outlives inputs that were deleted, as long as the workflow would make them again.
-    dropped = {name: writer for name, writer in deleted.items() if writer not in configuration.sections}
-    if changed and dropped != deleted:
-        as_written = _key_parts(stage, folder, configuration, dropped)
-        changed = min(changed, _list_changed_parts(stage, folder, configuration, as_written), key=len)
-    if changed:
-        return StageState("stale", "changed: " + ", ".join(changed), key, parts)
-    if not folder.is_intact(record):
-        return StageState("stale", "an output is missing or was changed", key, parts)
-    return StageState("fresh", "", key, parts)
+    causes = _NEED_RUN | {Cause.GONE} if needs_sources else _NEED_RUN
+    reason = _explain(stage, folder, list_changes(folder, configuration, [stage], causes))
+    return StageState("stale" if reason else "fresh", reason, key, parts)
 
 
-def _list_changed_parts(
-    stage: Stage, folder: RunFolder, configuration: Configuration, parts: Mapping[str, Any]
-) -> list[str]:
-    """The parts of a key that differ from those of the stage's last run."""
-    record = folder.manifest["stages"][stage.name]
-    used = record["parts"]
-    # The keys of earlier versions include the settings for later stages.
-    compared = {name: value for name, value in used.items() if name in FOR_LATER_STAGES} | dict(parts)
-    # They lack newer settings, which change nothing until they are set.
-    newer = _list_defaults(stage, configuration) | {name for name, value in compared.items() if value is None}
-    # Those of their products lack the facts, which were written with tables that they do have.
-    newer |= {f"facts of {name}" for name in stage.reads_facts}
-    compared = {name: value for name, value in compared.items() if name in used or name not in newer}
-    if record["key"] == digest_json(compared):
-        return []
-    changed = sorted(name for name in {*compared, *used} if compared.get(name) != used.get(name))
-    # An input that is left out only follows from the other changes.
-    return [name for name in changed if not _is_only_left_out(folder, record, parts, name)] or changed or ["the key"]
-
-
-def _list_defaults(stage: Stage, configuration: Configuration) -> set[str]:
-    config = configuration.sections[stage.name]
-    fields = type(config).model_fields
-    return {f"{stage.name}.{name}" for name, info in fields.items() if getattr(config, name) == info.default}
-
-
-def _is_only_left_out(folder: RunFolder, record: Mapping[str, Any], parts: Mapping[str, Any], name: str) -> bool:
-    written = find_producer(folder, name)
-    return parts.get(name) == MISSING and written is not None and written[1]["sha256"] == record["parts"].get(name)
-
-
-def configuration_key_parts(stage: Stage, folder: RunFolder, configuration: Configuration) -> dict[str, Any]:
-    """The version, configuration keys and source files that the outputs of a stage depend on."""
-    config = configuration.sections[stage.name]
-    digests = folder.digests
-    parts: dict[str, Any] = {"stage version": stage.version}
-    for name, info in type(config).model_fields.items():
-        if name in IGNORED_KEYS or f"{stage.name}.{name}" in FOR_LATER_STAGES:
-            continue
-        # Source files count by content, below: moving a folder changes nothing.
-        if not is_path_field(info) or isinstance(value := getattr(config, name), int | float):
-            parts[f"{stage.name}.{name}"] = config.model_dump(mode="json")[name]
-        elif isinstance(value, tuple) and (rows := [item for item in value if not isinstance(item, str)]):
-            parts[f"{stage.name}.{name}"] = rows
-    parts |= read_setting_parts(stage, folder, configuration)
-    for key in stage.reads_settings:
-        parts[key] = setting_for_key(configuration, key, digests)
-    parts |= digest_sources(stage, folder, config)
-    # Through JSON, so that it compares equal with the stored record.
-    return json.loads(json.dumps(parts, default=str))
-
-
-def digest_sources(stage: Stage, folder: RunFolder, config: StageConfig) -> dict[str, Any]:
-    """The digest and the place of the source files. Those that are gone count as unchanged."""
-    record = folder.stage_record(stage.name)
-    known = {name: value for name, value in (record or {}).get("parts", {}).items() if name in _SOURCE_PARTS}
-    parts: dict[str, Any] = {}
-    try:
-        sources = config.source_files()
-        if stage.source_folder:
-            parts["place of the sources"] = stage.source_folder[1](config)
-        if sources:
-            parts["sources"] = folder.digests.digest_all(sources)
-    except (MissingDependencyError, ResourceError) as error:
-        # So do missing weights, and storage that does not answer.
-        return parts | {"sources": error.message} | known
-    except InputError as error:
-        # `status` must work without the source files; running the stage reports the missing file.
-        parts["sources"] = error.message
-    if record and parts != known and names_same_files(record, config) and config.find_missing_sources():
-        return known
-    return parts
-
-
-def read_setting_parts(stage: Stage, folder: RunFolder, configuration: Configuration) -> dict[str, Any]:
-    """The present values of those `Stage.may_read_settings` that the last run of a stage has read."""
-    known, parts = (folder.stage_record(stage.name) or {}).get("parts", {}), {}
-    for key in stage.may_read_settings:
-        if (name := f"setting {key}") in known:
-            # Files that are gone count as unchanged: their own stage reports them.
-            parts[name] = known[name]
-            with suppress(ResourceError, InputError):
-                _, value = read_setting_part(configuration, key, folder.digests)
-                parts[name] = known[name] if isinstance(value, list) and MISSING in value else value
-    return parts
-
-
-def predict_key(stage: Stage, folder: RunFolder, configuration: Configuration, planned: Mapping[Stage, str]) -> str:
-    """Changes with all that a stage would read, and is the same before and after it has run.
-
-    `planned` are the stages that it waits for, each with such a key. This stands for their outputs and facts.
-    """
-    parts = _key_parts(stage, folder, configuration, find_deleted(stage, folder))
-    for earlier, key in planned.items():
-        parts |= dict.fromkeys((*earlier.outputs, f"facts of {earlier.name}"), key)
-    unread = (read_setting_part(configuration, key, folder.digests) for key in stage.may_read_settings)
-    return digest_json(dict(unread) | parts)
-
-
-def _key_parts(
-    stage: Stage, folder: RunFolder, configuration: Configuration, absent: Mapping[str, str]
-) -> dict[str, Any]:
-    """All that the outputs depend on, if the stage does without the inputs that are `absent` or out of date."""
-    parts = configuration_key_parts(stage, folder, configuration)
-    outdated = find_outdated(stage, folder, configuration)
-    left_out = {name for name in outdated if not needs_stage(stage, folder, name)}
-    left_out |= {name for name in absent.values() if is_optional(stage, folder, name)}
-    for upstream in stage.reads_facts:
-        record = None if upstream in left_out else folder.stage_record(upstream)
-        parts[f"facts of {upstream}"] = digest_facts(record) if record else MISSING
-    if stage.reads_origins:
-        origins = list_origins(folder.manifest.get("stages", {}), stage.reads_origins)
-        parts["settings or inputs of earlier stages"] = digest_json(origins)
-    for upstream in stage.reads_records:
-        earlier = folder.stage_record(upstream) or {}
-        parts[f"record of {upstream}"] = digest_json(
-            {key: value for key, value in earlier.items() if key not in PERFORMANCE_FIELDS}
-        )
-    if stage.reads_stop and folder.stop:
-        parts["error of the run"] = digest_json(asdict(folder.stop))
-    for name in stage.inputs:
-        written = find_producer(folder, name)
-        is_used = written and written[0] not in left_out and name not in absent
-        parts[name] = str(written[1]["sha256"]) if written and is_used else MISSING
-    return parts
+def _explain(stage: Stage, folder: RunFolder, changes: Sequence[Change]) -> str:
+    """The weightiest of the changes; empty without any."""
+    if folder.manifest["stages"][stage.name]["version"] != stage.version:
+        return changes[0].name
+    if names := [change.name for change in changes if change.cause not in (Cause.GONE, Cause.DAMAGED)]:
+        return f"changed: {', '.join(names)}"
+    if any(change.cause is Cause.DAMAGED for change in changes):
+        return "an output is missing or was changed"
+    return f"changed: sources; gone: {', '.join(change.name for change in changes)}" if changes else ""
 
 
 def damaged_table_error(folder: RunFolder, stage: str, name: str, file: Path) -> InputError:

@@ -27,22 +27,22 @@ from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.stop import RunStop
 from epitransfer.pipeline.core.workers.executors import import_quickly
 from epitransfer.pipeline.ingest.settings import IngestConfig
-from epitransfer.stages.engine.advice.archived_runs import (
-    check_pairs_can_be_matched,
-    check_photos,
-    check_sources,
-    describe_earlier_points,
-)
 from epitransfer.stages.engine.config import (
     WHOLE_SECTION,
     Configuration,
     Sections,
-    WorkflowSource,
+    absolute_paths,
     load_workflow,
     resolve_configuration,
 )
 from epitransfer.stages.engine.estimates import Workload
 from epitransfer.stages.engine.migrations.earlier_settings import mend_stored_limits, translate_settings
+from epitransfer.stages.engine.migrations.wrong_results import describe_wrong_results
+from epitransfer.stages.engine.missing_sources import (
+    check_pairs_can_be_matched,
+    check_photos,
+    check_sources,
+)
 from epitransfer.stages.engine.plan import RunPlan, fit_stage, lock_run
 from epitransfer.stages.engine.registry import (
     CONFIG_MODELS,
@@ -53,7 +53,9 @@ from epitransfer.stages.engine.registry import (
     with_product_sections,
 )
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.runner import StageState, read_setting_parts, stage_state
+from epitransfer.stages.engine.runner import StageState, stage_state
+from epitransfer.stages.engine.stage_keys import read_setting_parts
+from epitransfer.stages.engine.workflow_edits import read_source
 
 REPORTED_ERRORS = (InputError, MissingInformationError, EmptyResultError)
 """Those that the flight causes, and so may show in its report."""
@@ -99,21 +101,17 @@ def resolve_settings(layers: Iterable[tuple[str, Sections]]) -> Configuration:
 
 def resolve_workflow(file: Path, by_hand: Iterable[tuple[str, Sections]] = ()) -> Configuration:
     """The settings of a workflow file, with those that a command gives beside it."""
-    typed = load_workflow(file, CONFIG_MODELS)
-    configuration = resolve_settings([(file.name, typed), *by_hand])
-    sections = {
-        name: {key: value for key, value in section.items() if not configuration.is_by_hand(f"{name}.{key}")}
-        for name, section in configuration.overrides.items()
-        if name in typed or name == "surface"
-    }
-    return replace(configuration, source=WorkflowSource(str(file.resolve()), sections))
+    configuration = resolve_settings([(file.name, load_workflow(file, CONFIG_MODELS)), *by_hand])
+    return replace(configuration, source=read_source(file))
 
 
 def store_configuration(folder: RunFolder, configuration: Configuration) -> None:
     """Stores the settings in a locked folder. For format 1, replacing the manifest is the whole migration."""
     migrates = folder.manifest["schema"] == 1
-    if dropped := _describe_dropped_settings(folder, configuration):
-        say(f"warning: {dropped}")
+    if configuration.source and (dropped := ", ".join(_list_dropped(folder, configuration))):
+        name = Path(configuration.source.file).name
+        hint = f"To keep these, add them to {name}"
+        say(f"warning: {name} replaces what was set by hand; no longer set: {dropped}. {hint}")
     was_unused = folder.unused_stages
     folder.save_workflow(configuration.overrides, configuration.source)
     if configuration.source or folder.unused_stages != was_unused:
@@ -178,11 +176,10 @@ def _configured_states(
         is_base = name == "surface" or (name == "terrain" and "classes" in configuration.sections)
         if name not in configuration.sections and not (is_base and folder.stage_record(name)):
             continue
-        state = stage_state(fit_stage(name, folder), folder, complete)
+        state = stage_state(
+            fit_stage(name, folder), folder, complete, needs_sources=needs_sources and name not in PRODUCTS
+        )
         first = next((waits_for[one] for one in list_needs(name) if one in waits_for), "")
-        is_checked = needs_sources and state.status == "fresh" and name not in PRODUCTS
-        if is_checked and (missing := complete.sections[name].find_missing_sources()):
-            state = replace(state, status="stale", reason=f"changed: sources; gone: {', '.join(missing)}")
         if state.status == "fresh" and name in folder.uncommitted_stages:
             # The next command completes the commit, and so replaces the results that look fresh.
             state = replace(state, status="stale", reason="a run was stopped while it replaced the results")
@@ -195,12 +192,12 @@ def _configured_states(
 
 
 def note_earlier_version(folder: RunFolder, stage: str, table: str) -> None:
-    """Says if a result is from an earlier version, and how its points differ from today's."""
+    """Says if a result is from an earlier version, and what that version could get wrong."""
     records = folder.manifest.get("stages", {})
     if stage in records and records[stage]["version"] < STAGES[stage].version:
         say(f"note: the {table} are from an earlier version of EpiTransfer, and are used as they are")
     if stage == "fuse":
-        for text in describe_earlier_points(records):
+        for text in describe_wrong_results(records):
             say(f"warning: {text}")
 
 
@@ -280,6 +277,7 @@ def run_stages(
     add_exports: Callable[[RunPlan], None] | None = None,
     is_brief: bool = False,
     offered_jobs: Callable[[], int] | None = None,
+    has_due_exports: Callable[[], bool] = lambda: False,
 ) -> dict[str, Any]:
     """Runs stages that are not up to date, and `forced`; returns the record of each stage.
 
@@ -288,6 +286,8 @@ def run_stages(
     `is_brief` is that of `RunFolder.lock`, and `offered_jobs` that of `GrowingExecutor`.
     """
     names = _with_placing_stages(folder, configuration, names)
+    remade = _list_remade_stages(folder, configuration, names, forced, has_due_exports=has_due_exports)
+    names = [name for name in STAGES if name in names or name in remade - PRODUCTS.keys()]
     _check_before_changes(folder, configuration, names, forced)
     check = partial(_check_later_stages, folder, configuration, names, preflight)
 
@@ -311,6 +311,7 @@ def run_stages(
         plan.check_later_stages = check
         plan.exported = products
         plan.has_stale_inputs = bool(stale)
+        plan.remade = remade
         for name in names:
             plan.add_stage(name, is_forced=name == forced, before=partial(before, name), after=partial(after, name))
         if add_exports:
@@ -372,6 +373,33 @@ def _with_placing_stages(folder: RunFolder, configuration: Configuration, names:
     earlier = select_stages(configuration, None, names[0])[:-1]
     say(f"note: these photos are placed by {', '.join(changed)}, so the earlier stages run again: {', '.join(earlier)}")
     return [*earlier, *names]
+
+
+def _list_remade_stages(
+    folder: RunFolder,
+    configuration: Configuration,
+    names: Sequence[str],
+    forced: str | None,
+    *,
+    has_due_exports: Callable[[], bool],
+) -> set[str]:
+    """The stages whose outputs `clean --intermediate` has deleted, and that these stages or the exports need again."""
+    cleaned = {name for name, stage in STAGES.items() if {*stage.outputs} & {*folder.cleaned}}
+    if not cleaned:
+        return set()
+    states = _configured_states(folder, configuration, needs_sources=True)
+    due = {name for name in names if name == forced or states[name].status != "fresh"}
+    # The user has asked for the outputs of a single stage.
+    remade = cleaned & {*names} if len(names) == 1 else set()
+    if due or has_due_exports():
+        remade |= cleaned & PRODUCTS.keys()
+    for name in reversed(STAGES):
+        read = {*STAGES[name].inputs} & {*folder.cleaned} if name in due | remade else set()
+        for writer in (writer for writer in cleaned if read & {*STAGES[writer].outputs}):
+            # The report does without the matches, rather than replace those of the map by others.
+            if name != "report" or writer not in states or states[writer].status == "fresh":
+                remade.add(writer)
+    return remade
 
 
 def _count_photos(folder: RunFolder, configuration: Configuration, stage: str) -> int:
@@ -463,30 +491,15 @@ def find_failures(records: Mapping[str, Any], configuration: Configuration) -> T
     return None
 
 
-def _describe_dropped_settings(folder: RunFolder, configuration: Configuration) -> str:
-    """The warning; empty if nothing is lost, or if the configuration continues the stored one."""
-    if configuration.source is None:
-        return ""
-    dropped = ", ".join(_list_dropped(folder, configuration))
-    if not dropped:
-        return ""
-    if configuration.source.file:
-        name = Path(configuration.source.file).name
-        return f"{name} replaces what was set by hand; no longer set: {dropped}. To keep these, add them to {name}"
-    return (
-        f"the options replace the stored workflow; no longer set: {dropped}. "
-        "To change only a path, use --set ingest.photos=FOLDER instead"
-    )
-
-
 def _list_dropped(folder: RunFolder, configuration: Configuration) -> Iterator[str]:
-    is_file = bool(configuration.source and configuration.source.file)
+    """The stored settings that a workflow file replaces. What the user has edited in the file needs no warning."""
     stored, _ = translate_settings(folder.workflow)
-    # What the user has deleted from the file needs no warning.
-    of_file = folder.source.sections if is_file else {}
+    source = folder.source
+    typed = folder.manifest.get("source", {}).get("sections", {}) if source.typed is None else source.typed
+    of_file = absolute_paths(typed, CONFIG_MODELS, Path(source.file).parent)
     kept = json.loads(json.dumps(configuration.overrides, default=str))
     for name, section in stored.items():
-        if is_file and not section and name not in kept and name not in of_file:
+        if not section and name not in kept and name not in of_file:
             yield f"[{name}]"
         for key, value in section.items():
             new_value = kept.get(name, {}).get(key)

@@ -15,8 +15,8 @@ from epitransfer.pipeline.products.meshes.mesh_files import save_mesh
 from epitransfer.pipeline.products.meshes.model import MeshInputs, build_mesh
 from epitransfer.pipeline.products.rasters.surface import Surface
 from epitransfer.pipeline.products.settings import MeshConfig
-from epitransfer.stages.engine.advice.archived_runs import check_photos
 from epitransfer.stages.engine.declared_run import DeclaredRun
+from epitransfer.stages.engine.missing_sources import check_photos
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.stage import Context
 from epitransfer.stages.engine.surfaces import (

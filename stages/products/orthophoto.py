@@ -24,8 +24,8 @@ from epitransfer.pipeline.products.rasters.ortho.mending import PatchOutline
 from epitransfer.pipeline.products.rasters.ortho.orthophoto import draw_orthophoto
 from epitransfer.pipeline.products.rasters.ortho.sources import SOURCES_FILE
 from epitransfer.pipeline.products.settings import OrthophotoConfig
-from epitransfer.stages.engine.advice.archived_runs import check_photos
 from epitransfer.stages.engine.declared_run import DeclaredRun
+from epitransfer.stages.engine.missing_sources import check_photos
 from epitransfer.stages.engine.patch_inputs import read_patches
 from epitransfer.stages.engine.stage import Context
 from epitransfer.stages.engine.surfaces import (

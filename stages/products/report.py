@@ -20,13 +20,14 @@ from epitransfer.pipeline.products.report.letterhead import load_letterhead
 from epitransfer.pipeline.products.report.overlays import check_overlays, load_overlays
 from epitransfer.pipeline.products.report.run_data import RunData
 from epitransfer.pipeline.products.report.settings import ReportConfig
-from epitransfer.stages.engine.advice.archived_runs import describe_earlier_points
 from epitransfer.stages.engine.delivery import find_acceptance
 from epitransfer.stages.engine.lineage import FOR_LATER_STAGES, list_finished_stages
+from epitransfer.stages.engine.migrations.wrong_results import describe_wrong_results
 from epitransfer.stages.engine.registry import CONFIG_MODELS, STAGES
 from epitransfer.stages.engine.results import has_dense_points
-from epitransfer.stages.engine.runner import IGNORED_KEYS, stage_state
+from epitransfer.stages.engine.runner import stage_state
 from epitransfer.stages.engine.stage import Context
+from epitransfer.stages.engine.stage_keys import IGNORED_KEYS
 from epitransfer.stages.engine.workflow import temperature_settings
 
 if TYPE_CHECKING:
@@ -49,7 +50,7 @@ def run(config: ReportConfig, context: Context) -> str:
         return _write_unfinished(config, context, RunData(paths, records, stop=stop))
     if not has_dense_points(context.folder.root):
         records.pop("dense", None)
-    if differences := describe_earlier_points(records):
+    if differences := describe_wrong_results(records):
         records["fuse"] = {**records["fuse"], "warnings": [*records["fuse"]["warnings"], *differences]}
     records = {name: _restate_settings(name, records) for name in records}
     accept = context.configuration.sections.get("accept")

@@ -8,7 +8,7 @@ import pytest
 
 from epitransfer.stages import depth
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.runner import PERFORMANCE_FIELDS
+from epitransfer.stages.engine.stage_keys import PERFORMANCE_FIELDS
 from tests.support.flights import copied, epitransfer, outputs
 from tests.support.shared_stages import shared_stages
 

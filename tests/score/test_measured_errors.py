@@ -14,8 +14,7 @@ from epitransfer.pipeline.quality.verdict import judge_run
 from epitransfer.pipeline.refine.control.checkpoints import checkpoint_metrics
 from epitransfer.pipeline.refine.control.gcp_solver import GcpError
 from epitransfer.pipeline.score.relative_errors import PredictedParts
-from epitransfer.stages.engine.advice.run_traits import RunTraits
-from epitransfer.stages.engine.advice.wrong_results import WRONG_RESULTS
+from epitransfer.stages.engine.migrations.wrong_results import list_wrong_results
 from tests.support.scenes.noisy_maps import NOISE_M, SHARED_SIGMA, NoisyMap
 from tests.support.scenes.score_scenes import HEIGHT_M, ORIGIN
 from tests.support.truth.error_parts import list_moves
@@ -159,9 +158,4 @@ def test_a_stored_score_with_draws_shows_only_what_it_measured_and_must_run_agai
     }
     assert list_measured(RunFacts.from_records(records)) == {"shape": 0.24}
     assert "sigmas too small" in list_doubts(RunFacts.from_records(records))
-    rows = [row.maps for row in WRONG_RESULTS if row.stage == "score" and row.concerns(RunTraits(records))]
-    assert rows == [
-        "scores against coarse rasters, flat sites and woods",
-        "scores against a terrain model",
-        "scores against tiles or rasters",
-    ]
+    assert [row.stage for row in list_wrong_results({"score": records["score"]})] == ["score"]

@@ -210,8 +210,6 @@ def test_products_whose_keys_lack_the_facts_stay_up_to_date(run):
 
     change_manifest(run, forget_facts)
     assert made(succeed("run", "--out", run)) == []
-    change_manifest(run, lambda manifest: manifest["stages"]["fuse"].update(version=22))
-    assert any("RUN/dense was deleted" in one["maps"] for one in status(run)["run_again"]["exports"])
 
 
 def test_patches_outside_the_area_are_left_out(small_run, tmp_path):

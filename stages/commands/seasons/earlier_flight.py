@@ -27,7 +27,7 @@ from epitransfer.stages.engine.config import WorkflowSource
 from epitransfer.stages.engine.registry import STAGES
 from epitransfer.stages.engine.results import read_label
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.runner import digest_sources
+from epitransfer.stages.engine.stage_keys import digest_sources
 
 # To take a few bad photos off a card corrects its flight. With more of them gone, the earlier map is worth keeping.
 _MOST_REMOVED_SHARE = 0.1
@@ -106,4 +106,4 @@ def _detach_from_card(season: Season, folder: RunFolder, card: str, name: str) -
     sections = rewrite_texts(folder.workflow, follow)
     ingest = sections["ingest"]
     ingest |= {key: rewrite_texts(ingest[key], take_along) for key in (*SOURCE_KEYS, "logs") if key in ingest}
-    folder.save_workflow(sections, WorkflowSource("", {}))
+    folder.save_workflow(sections, WorkflowSource())

@@ -100,6 +100,7 @@ def _run_workflow(
         RunFolder(season.runs / card.name), card.workflow, {}, [("command line", deliveries), *layers],
         lidar=options.lidar, dense=options.dense, first=first, last=last, jobs=offered_jobs(),
         scheduler=options.scheduler, strict=options.strict, reference=options.reference, offered_jobs=offered_jobs,
+        card=str(card.folder or ""),
     )  # fmt: skip
 
 

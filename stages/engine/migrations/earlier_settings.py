@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import PurePath
+from typing import Any
 
-from epitransfer.stages.engine.config import Sections
+from epitransfer.pipeline.core.settings import is_path_field
+from epitransfer.stages.engine.config import ConfigModels, Sections
 
 _KEYS: Mapping[tuple[str, str], str] = {
     ("match", "ratio"): "each matcher has its own test for ambiguous matches; match.consensus_px sets how strict "
@@ -48,3 +50,17 @@ def mend_stored_limits(stored: Sections) -> Sections:
     if not any(value for key, value in limits.items() if key != "coverage"):
         accept.pop("measured", None)
     return {**stored, "accept": accept}
+
+
+def guess_typed(manifest: Mapping[str, Any], now: Sections, models: ConfigModels) -> Sections:
+    """What a workflow file had when an earlier version read it, which stored only the values that it used.
+
+    What the manifest cannot tell counts as it is `now`: paths, lists of files, and keys that were given by hand.
+    """
+    typed = {name: dict(section) for name, section in now.items()}
+    for name, used in manifest["source"].get("sections", {}).items():
+        by_hand = manifest["workflow"].get(name, {}).keys() - used.keys()
+        for key, field in models[name].model_fields.items() if name in typed else ():
+            if not (is_path_field(field) or key == "files" or key in by_hand):
+                typed[name][key] = used.get(key)
+    return typed

@@ -51,13 +51,19 @@ def read_manifest(path: Path) -> dict[str, Any] | None:
 
 
 def _drop_damaged_notes(content: dict[str, Any]) -> None:
-    """The next command that stores a workflow writes these two keys again."""
+    """A run does without these keys, and the next `run` writes them again."""
     source = content.get("source")
-    if not (isinstance(source, dict) and isinstance(source.get("file"), str) and _holds_tables(source.get("sections"))):
+    is_whole = (
+        isinstance(source, dict)
+        and all(isinstance(source.get(key, ""), str) for key in ("file", "card"))
+        and all(_holds_tables(source.get(key) or {}) for key in ("typed", "sections"))
+    )
+    if not is_whole:
         content.pop("source", None)
-    unused = content.get("unused")
-    if not (isinstance(unused, list) and all(isinstance(name, str) for name in unused)):
-        content.pop("unused", None)
+    for key in ("unused", "cleaned"):
+        names = content.get(key)
+        if not (isinstance(names, list) and all(isinstance(name, str) for name in names)):
+            content.pop(key, None)
 
 
 def with_checksum(record: Mapping[str, Any]) -> Record:

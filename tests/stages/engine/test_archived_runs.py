@@ -103,7 +103,7 @@ def test_the_report_leaves_the_results(name: str, capsys: Capture, monkeypatch: 
     page = Path(name, "report/index.html").read_text(encoding="utf-8")
     assert f"<dt>Points</dt><dd>{stored_points(name).num_rows:,}, " in page
     assert ("mean relative depth error" in page) == name.endswith("scored")
-    assert ("do not include those of the lens" in page) == name.startswith("054fd56")
+    assert ("lacked the errors of the lens" in page) == name.startswith("054fd56")
     manifest = json.loads(after["manifest.json"])
     assert manifest["stages"].keys() >= json.loads(before["manifest.json"])["stages"].keys()
     assert (manifest["schema"], manifest["versions"]["numpy"]) == (2, np.__version__)

@@ -51,7 +51,7 @@ def test_a_source_counts_by_content_not_by_place(tmp_path: Path) -> None:
     moved = configuration(ingest={"source": str(tmp_path / "b/photo")})
     assert stage_state(MAKE, folder, moved).status == "fresh"
     (tmp_path / "b/photo").write_text("other")
-    assert stage_state(MAKE, folder, moved).reason == "changed: sources"
+    assert stage_state(MAKE, folder, moved).reason == "changed: photo"
 
 
 def test_a_lost_or_changed_output_is_stale(tmp_path: Path) -> None:

@@ -1,36 +1,16 @@
-"""What users need to know about a run whose sources have moved, or that an earlier version wrote."""
+"""Stops a run before it changes anything, if it lacks the sources that it would need."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from epitransfer.pipeline.core.errors import InputError, UsageError, quote
 from epitransfer.pipeline.core.files.layout import PRODUCTS
 from epitransfer.pipeline.core.files.tables import read_table
 from epitransfer.pipeline.inputs.readers.files import is_url
-from epitransfer.stages.engine.advice.run_traits import RunTraits
-from epitransfer.stages.engine.advice.wrong_results import WRONG_HEIGHTS
 from epitransfer.stages.engine.config import Configuration
 from epitransfer.stages.engine.run_folder import RunFolder
-
-
-def describe_earlier_points(records: Mapping[str, Mapping[str, Any]]) -> list[str]:
-    """How the points of an earlier version differ from today's, if they do."""
-    if "fuse" not in records:
-        return []
-    found, fused = [], records["fuse"]
-    if WRONG_HEIGHTS.concerns(RunTraits(records)):
-        found.append(
-            "the version that made these points gave heights in this CRS tens of metres off; run the flight again"
-        )
-    if records.get("ingest", {}).get("outputs", {}).get("cameras", {}).get("table_version") == 1:
-        found.append("the predicted errors of this run from an earlier version do not include those of the lens")
-    if fused["outputs"].get("points", {}).get("table_version") == 2:
-        found.append("in this run, sigma_local_m is the scatter of neighbouring points, and quality counts only pairs")
-    return found
 
 
 def check_sources(folder: RunFolder, configuration: Configuration, stage: str) -> None:

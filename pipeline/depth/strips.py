@@ -9,10 +9,9 @@ from pathlib import Path
 
 import numpy as np
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 from scipy.spatial import KDTree
 
-from epitransfer.pipeline.core.files.tables import parquet_files, row_runs
+from epitransfer.pipeline.core.files.tables import open_parquet, parquet_files, row_runs
 from epitransfer.pipeline.core.flight import Flight
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.workers.work import Map
@@ -35,7 +34,7 @@ def measure_distances(depths: Path, method: str, run: Map = map) -> dict[str, fl
 
 
 def _measure_distances_in_file(method: str, file: Path) -> list[tuple[str, float]]:
-    table = pq.ParquetFile(file).read(["frame_id", "method", "kept", "depth_m"], use_threads=False)
+    table = open_parquet(file).read(["frame_id", "method", "kept", "depth_m"], use_threads=False)
     kept = table.filter(pc.and_(table.column("kept"), pc.equal(table.column("method"), method)))
     depth_m = kept.column("depth_m").to_numpy()
     return [(frame, float(np.median(depth_m[rows]))) for frame, rows in row_runs(kept, "frame_id")]

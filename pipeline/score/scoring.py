@@ -12,9 +12,9 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.parquet as pq
 from scipy.linalg import block_diag
 
+from epitransfer.pipeline.core.files.tables import open_writer
 from epitransfer.pipeline.core.flight import ImageFile
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints, Singles
 from epitransfer.pipeline.core.workers.work import Work
@@ -533,7 +533,7 @@ def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder
     n_shards = -(-_ENOUGH_SHARDS // max(len(groups), 1)) if is_aerial else 1
     shards = [(group, rows) for group in groups for rows in _split_group(len(group), n_shards)]
     score = partial(_score_shard, job, RecentPhotos(1))
-    with pq.ParquetWriter(folder / "pixels.parquet", PIXELS.arrow_schema(), compression="zstd") as writer:
+    with open_writer(folder / "pixels.parquet", PIXELS.arrow_schema()) as writer:
         for parts in context.map(score, shards, shard=1, label="groups of frames", here=here):
             PIXELS.check(parts[0].pixels)
             writer.write_table(parts[0].pixels)

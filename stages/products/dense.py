@@ -11,12 +11,11 @@ from typing import TypeVar
 
 import numpy as np
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
 from epitransfer.pipeline.core.errors import EmptyResultError, memory_hint
 from epitransfer.pipeline.core.facts import DenseFacts, FuseFacts
 from epitransfer.pipeline.core.files.layout import DENSE_DEPTH, DENSE_POINTS
-from epitransfer.pipeline.core.files.tables import parquet_files
+from epitransfer.pipeline.core.files.tables import open_parquet, parquet_files
 from epitransfer.pipeline.core.files.writing import finished_file
 from epitransfer.pipeline.core.flight import Flight, numpy_columns, split_by_pair
 from epitransfer.pipeline.core.flight_label import FlightLabel
@@ -145,7 +144,7 @@ def _read_seeds(flight: Flight, depths: Path, method: str) -> dict[tuple[str, st
     """Some sparse points (n, 3) of each pair, ENU."""
     seeds, numbers = {}, ("u", "v", "depth_m")
     for path in parquet_files(depths):
-        with pq.ParquetFile(path, read_dictionary=["pair_id", "method"]) as file:
+        with open_parquet(path, ["pair_id", "method"]) as file:
             table = file.read(["pair_id", "method", "kept", *numbers], use_threads=False)
         for pair_id, rows in split_by_pair(table.filter(pc.and_(table["kept"], pc.equal(table["method"], method)))):
             if rows.num_rows >= _FEWEST_SEEDS:

@@ -1,4 +1,4 @@
-"""Reads and writes the Parquet files of the run folder, with checked schemas."""
+"""Reads and writes all Parquet files, with a checksum on each page. The tables of a run have checked schemas."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -20,6 +20,23 @@ from epitransfer.schemas import TABLES, SchemaError
 
 _ROW_GROUP = 131_072
 
+DAMAGE_ERRORS = (pa.ArrowException, OSError, ValueError)
+"""What reading a damaged file raises, also for the texts in its footer."""
+
+
+def open_writer(target: Path | BinaryIO, schema: pa.Schema, **encodings: Any) -> pq.ParquetWriter:
+    """The writer of every Parquet file; `encodings` are Arrow's options for the columns."""
+    return pq.ParquetWriter(
+        target, schema, compression="zstd", compression_level=1, write_page_checksum=True, **encodings
+    )
+
+
+def open_parquet(source: Path | BinaryIO, dictionaries: Sequence[str] | None = None) -> pq.ParquetFile:
+    """The reader of every Parquet file. It verifies each page that it reads, and gives geometries as plain WKB."""
+    return pq.ParquetFile(
+        source, read_dictionary=dictionaries, page_checksum_verification=True, arrow_extensions_enabled=False
+    )
+
 
 def write_table(path: Path, table: pa.Table) -> None:
     """Writes a table; equal tables give equal bytes."""
@@ -30,15 +47,7 @@ def write_batches(path: Path, schema: pa.Schema, pieces: Iterable[pa.Table]) -> 
     """Writes a table piece by piece, so that it need not fit into memory."""
     floats = [field.name for field in schema if pa.types.is_floating(field.type)]
     texts = [field.name for field in schema if pa.types.is_string(field.type)]
-    with pq.ParquetWriter(
-        path,
-        schema,
-        compression="zstd",
-        compression_level=1,
-        use_dictionary=texts,
-        use_byte_stream_split=floats,
-        write_page_checksum=True,
-    ) as writer:
+    with open_writer(path, schema, use_dictionary=texts, use_byte_stream_split=floats) as writer:
         for piece in pieces:
             writer.write_table(piece, row_group_size=_ROW_GROUP)
 
@@ -58,14 +67,14 @@ def read_table(path: Path, name: str) -> pa.Table:
         )
     tables = []
     for file in files:
-        with table_errors(file, name), pq.ParquetFile(file, page_checksum_verification=True) as stored:
+        with table_errors(file, name), open_parquet(file) as stored:
             tables.append(upgrade_table(stored.read(use_threads=False), name))
     return pa.concat_tables(tables) if tables else TABLES[name].empty_table()
 
 
 def read_columns(file: Path, columns: Sequence[str]) -> pa.Table:
-    """Some columns of a file, unchecked; texts stay numbers with a dictionary, which is several times faster."""
-    with pq.ParquetFile(file, read_dictionary=columns) as stored:
+    """Some columns of a file, in any schema; texts stay numbers with a dictionary, which is several times faster."""
+    with open_parquet(file, columns) as stored:
         return stored.read(columns, use_threads=False).unify_dictionaries()
 
 
@@ -102,7 +111,7 @@ def check_table_files(path: Path, name: str) -> None:
         raise _damaged_error("E-TABLE-04", f"the table {name} has no data files", path)
     for file in files:
         # Extension types (the geometry) are compared by their storage type.
-        with table_errors(file, name), pq.ParquetFile(file, arrow_extensions_enabled=False) as stored:
+        with table_errors(file, name), open_parquet(file) as stored:
             upgrade_table(stored.schema_arrow.empty_table(), name)
 
 

@@ -16,7 +16,7 @@ from pyproj.exceptions import CRSError
 
 from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.core.files.earlier_tables import upgrade_table
-from epitransfer.pipeline.core.files.tables import parquet_files
+from epitransfer.pipeline.core.files.tables import open_parquet, open_writer, parquet_files
 from epitransfer.pipeline.core.flight_label import LABEL_KEY, FlightLabel
 from epitransfer.pipeline.core.geodesy.crs_texts import join_height_axis, split_height_axis
 from epitransfer.pipeline.core.geodesy.units import GroundScale, metres_per_unit, unit_symbols
@@ -134,11 +134,9 @@ class PointsWriter:
         self._label = label
         floats = [field.name for field in plain if pa.types.is_floating(field.type)]
         floats += [f"bbox.{field.name}" for field in BBOX]
-        self._writer = pq.ParquetWriter(
+        self._writer = open_writer(
             path,
             self._schema,
-            compression="zstd",
-            compression_level=1,
             use_dictionary=[name for name in _IDENTIFIERS if name in plain.names],
             use_byte_stream_split=False if is_portable else floats,
         )
@@ -197,8 +195,7 @@ class PointDataset:
             if path == self.files[0]:
                 self.crs = _crs(path, geo)
                 self.epoch = geo.get("epoch")
-                if text := metadata.metadata.get(LABEL_KEY.encode()):
-                    self.label = FlightLabel(**json.loads(text))
+                self.label = _label(path, metadata)
         self.last_time_ns = max(latest, default=None)
         self._set_boxes(np.array(boxes, np.float64))
 
@@ -269,7 +266,7 @@ class PointDataset:
         """Yields the row groups of one file, or those that touch a box."""
         names = None if columns is None else list(dict.fromkeys((*_AXES, "quality", *columns)))
         try:
-            with pq.ParquetFile(path, arrow_extensions_enabled=False) as file:
+            with open_parquet(path) as file:
                 # Earlier versions lack some columns.
                 stored = names is not None and {*names} <= {*file.schema_arrow.names} - {GEOMETRY}
                 for group in range(file.num_row_groups) if self._group is None else [self._group]:
@@ -366,7 +363,7 @@ def _geo(crs: CRS, bounds: tuple[float, ...], epoch: float | None) -> dict[str, 
 def _metadata(path: Path) -> tuple[pq.FileMetaData, dict[str, Any]]:
     """Checks a file's schema; returns its metadata and the `geo` entry of its geometry."""
     try:
-        with pq.ParquetFile(path, arrow_extensions_enabled=False) as file:
+        with open_parquet(path) as file:
             metadata, schema = file.metadata, file.schema_arrow
         upgrade_table(_decode_flight_id(schema.empty_table()), POINTS.name)
         geo: dict[str, Any] = json.loads(metadata.metadata[b"geo"])["columns"][GEOMETRY]
@@ -398,6 +395,14 @@ def _crs(path: Path, geo: Mapping[str, Any]) -> CRS:
         return join_height_axis(CRS.from_json_dict(geo["crs"]))
     except (KeyError, TypeError, CRSError) as error:
         raise _damaged_error("E-POINTS-04", "the points file has no CRS", path, error) from error
+
+
+def _label(path: Path, metadata: pq.FileMetaData) -> FlightLabel | None:
+    text = metadata.metadata.get(LABEL_KEY.encode())
+    try:
+        return FlightLabel(**json.loads(text)) if text else None
+    except (TypeError, ValueError) as error:
+        raise _damaged_error("E-POINTS-02", "cannot read a points file", path, error) from error
 
 
 def _damaged_error(code: str, message: str, path: Path, cause: Exception) -> InputError:

@@ -10,9 +10,8 @@ from pathlib import Path
 
 import numpy as np
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
-from epitransfer.pipeline.core.files.tables import parquet_files, read_columns, row_runs
+from epitransfer.pipeline.core.files.tables import open_parquet, parquet_files, read_columns, row_runs
 from epitransfer.pipeline.core.flight import numpy_columns
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
 from epitransfer.pipeline.core.geometry.cameras import Camera, find_widest_rays
@@ -92,7 +91,7 @@ def _find_in_file(cameras: Mapping[str, Camera], near_m: float, surely_near_m: f
     if not pc.any(may_be_far).as_py():
         return FarDepths()
     columns = ["frame_id", "pair_id", "method", "u", "v", "depth_m"]
-    kept = pq.ParquetFile(file).read(columns, use_threads=False).filter(may_be_far)
+    kept = open_parquet(file).read(columns, use_threads=False).filter(may_be_far)
     values = numpy_columns(kept, ("u", "v", "depth_m"))
     range_m = np.zeros(len(values))
     for frame, rows in row_runs(kept, "frame_id"):

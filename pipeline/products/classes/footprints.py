@@ -11,12 +11,12 @@ from typing import Any
 import cv2
 import numpy as np
 import pyarrow as pa
-import pyarrow.parquet as pq
 import shapely
 import shapely.affinity
 from pyproj import CRS
 from scipy import ndimage
 
+from epitransfer.pipeline.core.files.tables import open_parquet, table_errors, write_table
 from epitransfer.pipeline.core.geodesy.units import GroundScale, metres_per_unit
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Singles
 from epitransfer.pipeline.core.points.class_codes import NO_CLASS, PointClass
@@ -52,13 +52,14 @@ def save_footprints(classes: ClassMap, work: Work) -> int:
     is_few = len(traced) <= _PER_SHARD
     shards = work.map(partial(_describe_blocks, classes), traced, shard=_PER_SHARD, label="footprints", here=is_few)
     table = pa.Table.from_pylist(list(chain.from_iterable(shards)), _SCHEMA)
-    pq.write_table(table, classes.folder / _FILE)
+    write_table(classes.folder / _FILE, table)
     return int(table.num_rows)
 
 
 def load_footprints(folder: Path, crs: CRS, area: shapely.Geometry | None = None) -> pa.Table:
     """What `save_footprints` wrote, cut to an area. The heights stay those of the whole buildings."""
-    table = pq.read_table(folder / _FILE)
+    with table_errors(folder / _FILE, "footprints"), open_parquet(folder / _FILE) as stored:
+        table = stored.read()
     if area is None:
         return table
     scale = GroundScale(crs)

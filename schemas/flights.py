@@ -7,7 +7,7 @@ from epitransfer.schemas.points import BBOX, GEOMETRY
 
 FLIGHTS = TableSchema(
     "flights",
-    6,
+    7,
     "One row for each flight of a dataset.",
     (
         text("flight_id", "As in its points."),
@@ -42,6 +42,30 @@ FLIGHTS = TableSchema(
         Column("acceptance", pa.string(), "The limits, with the figures that decided.", nullable=True),
         Column("name", pa.string(), "Of its card in a season, as `flight` in flights.csv; else null.", nullable=True),
         Column(GEOMETRY, pa.binary(), "The footprint of its points: a MultiPolygon as WKB.", frame="dataset CRS"),
-        Column("caution", pa.string(), "Why only --no-strict has let it in; else null.", nullable=True),
+        Column("caution", pa.string(), "Why it is delivered only with --no-strict; else null.", nullable=True),
+        text("checksum", "Of its file: the SHA-256, or in object storage the store's own.", nullable=True),
     ),
 )
+
+_OF_FLIGHTS = {column.name: column for column in FLIGHTS.columns}
+_COPIED = (
+    *("crs", "height_datum", "verdict", "verdict_reasons", "accepted", "acceptance", "caution"),
+    *("points", "first_time", "last_time", "clock", "horizontal_error_m", "vertical_error_m", "within_error_m"),
+)
+
+CATALOGUE = TableSchema(
+    "catalogue",
+    1,
+    "One row for each flight in the datasets of a season: `flights.parquet` in its folder.",
+    (
+        _OF_FLIGHTS["flight_id"],
+        _OF_FLIGHTS["name"],
+        text("dataset", "Its folder below the season, or its URL; of a folder elsewhere, only the name."),
+        text("path", "Of its points; it begins with `dataset`."),
+        *(_OF_FLIGHTS[name] for name in _COPIED),
+        Column(
+            GEOMETRY, pa.binary(), "The footprint of its points: a MultiPolygon as WKB; null in a local frame.",
+            frame="OGC:CRS84", nullable=True,
+        ),
+    ),
+)  # fmt: skip

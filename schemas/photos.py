@@ -14,7 +14,7 @@ PHOTOS = TableSchema(
     (
         text("flight_id", "As in the points."),
         text("frame_id", "As in the points of that flight."),
-        text("image", "Path of the file, below the photos of its flight."),
+        text("image", "Path of the file, below the photos of its flight; with several sources, from its own."),
         text("sha256", "Of the file."),
         time_ns("time", "Of the exposure.", nullable=True),
         text("camera_id", "Its lens in `refined_cameras` of the run."),

@@ -24,7 +24,7 @@ from epitransfer.pipeline.core.geodesy.crs_texts import crs_label
 from epitransfer.pipeline.core.geodesy.vertical_datums import UNCONVERTIBLE
 from epitransfer.pipeline.core.progress import pluralize, say
 from epitransfer.pipeline.products.exports.flight_dataset import FlightDataset
-from epitransfer.stages.commands.dataset_update import StoredFlight, store_flights
+from epitransfer.stages.commands.dataset_update import StoredFlight, store_flights, withhold_flight
 from epitransfer.stages.commands.export_requests import check_destination
 from epitransfer.stages.commands.json_output import format_json
 from epitransfer.stages.commands.options import Strict
@@ -35,6 +35,7 @@ from epitransfer.stages.commands.run_points import (
     fit_flight,
     list_dataset_doubts,
     open_run_points,
+    open_unfit_flight,
     warn_of_flight,
 )
 
@@ -60,6 +61,9 @@ def command(
         check_destination(runs[0], Path(to) / "points")
     show = say if as_json else typer.echo
     flights, refused = _open_flights(runs, dense=product == "dense", strict=strict)
+    _withhold_unfit(folder, [*map(Path, refused)])
+    if not flights and len(refused) == 1:
+        raise next(iter(refused.values()))
     with folder.open_scratch() as scratch:
         dataset = FlightDataset(folder, scratch, is_plain=plain)
         check_dataset(dataset, product, crs, is_plain=plain)
@@ -82,6 +86,16 @@ def command(
         typer.echo(format_json(whole | {"collected": outcomes, "refused": reasons, "warnings": warnings}))
     if refused:
         raise _explain_refusals(refused)
+
+
+def _withhold_unfit(folder: OutputFolder, runs: Sequence[Path]) -> None:
+    unfit = [*filter(None, map(open_unfit_flight, runs))]
+    if unfit and FlightDataset(folder).rows:
+        with folder.open_scratch() as scratch:
+            dataset = FlightDataset(folder, scratch)
+            for flight in unfit:
+                withhold_flight(flight, dataset)
+            dataset.write_catalogue()
 
 
 def _store(dataset: FlightDataset, crs: str | None, flight: RunPoints) -> StoredFlight:
@@ -119,8 +133,6 @@ def _open_flights(
             flights.append(open_run_points(run, dense=dense, strict=strict))
         except EpiTransferError as error:
             refused[str(run)] = error
-    if not flights and len(refused) == 1:
-        raise next(iter(refused.values()))
     # Heights without a datum must not decide that of the dataset.
     flights.sort(key=lambda flight: crs_height_datum(flight.points.crs) in UNCONVERTIBLE)
     return flights, refused

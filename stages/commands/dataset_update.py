@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 from epitransfer.pipeline.core.errors import EpiTransferError, InputError, MissingInformationError
+from epitransfer.pipeline.core.facts import require
 from epitransfer.pipeline.core.flight_days import DAY_NS, is_later_day
 from epitransfer.pipeline.products.exports.flight_dataset import FlightDataset, has_automatic_id
 from epitransfer.stages.commands.run_points import RunPoints
@@ -53,6 +55,25 @@ def store_flights(
                 dataset.remove(flight_id)
             dataset.write_catalogue()
     return stored, refused
+
+
+def withhold_flight(
+    flight: RunPoints, dataset: FlightDataset, set_aside: Collection[str] = (), cards: Collection[str] = ()
+) -> None:
+    """Marks what a dataset has of an unfit flight, also from before a change of its photos.
+
+    What another of the `cards` has given stays as it is. The next `write_catalogue` stores the marks.
+    """
+    # An id that a user has given twice stands for another flight.
+    with suppress(MissingInformationError):
+        _check_id(flight, [dataset])
+        successors = [StoredFlight(flight, dataset, "withheld")]
+        for flight_id, row in dataset.rows.items():
+            is_of_other_card = row["name"] in cards and row["name"] != flight.card
+            if not is_of_other_card and (
+                flight_id == flight.flight_id or _find_heirs(row, dataset, successors, set_aside)
+            ):
+                dataset.withhold(flight_id, require(flight.judgement))
 
 
 def _check_id(flight: RunPoints, datasets: Sequence[FlightDataset]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -13,6 +14,7 @@ import pyarrow as pa
 from pyproj import CRS
 
 from epitransfer.pipeline.core.errors import (
+    EpiTransferError,
     InputError,
     MissingInformationError,
     UsageError,
@@ -30,7 +32,8 @@ from epitransfer.pipeline.core.geodesy.vertical_datums import TAKEOFF, UNCONVERT
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.core.points.reprojection import points_transform
 from epitransfer.pipeline.core.progress import say
-from epitransfer.pipeline.products.exports.dataset_photos import tabulate_photos
+from epitransfer.pipeline.inputs.readers.files import as_list
+from epitransfer.pipeline.products.exports.dataset_photos import hide_folders, tabulate_photos
 from epitransfer.pipeline.products.exports.flight_dataset import (
     FlightDataset,
     find_first_time_ns,
@@ -38,9 +41,9 @@ from epitransfer.pipeline.products.exports.flight_dataset import (
     shorten_digests,
 )
 from epitransfer.pipeline.quality.assessment import assess
-from epitransfer.pipeline.quality.verdict import Judgement, verdict_fields
+from epitransfer.pipeline.quality.verdict import Judgement, is_unusable, verdict_fields
 from epitransfer.schemas.photos import PHOTOS
-from epitransfer.stages.engine.delivery import judge_delivery
+from epitransfer.stages.engine.delivery import judge_delivery, judge_map
 from epitransfer.stages.engine.results import (
     check_same_results,
     convert_run_points,
@@ -49,6 +52,7 @@ from epitransfer.stages.engine.results import (
     read_geoid,
 )
 from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.workflow import stored_configuration
 
 # UTM stays below this in the zones beside its own, except near the equator.
 _MOST_STRETCH = 0.01
@@ -117,6 +121,15 @@ def open_run_points(run: Path, *, dense: bool, strict: bool, card: str | None = 
     return RunPoints(RunFolder(run, shows_unused=dense), points, judgement, card)
 
 
+def open_unfit_flight(run: Path, card: str | None = None) -> RunPoints | None:
+    """The flight of a run whose map is unusable or fails `[accept]`; None for any other folder."""
+    with suppress(EpiTransferError):
+        judgement = judge_map(RunFolder(run))
+        if judgement and (judgement.is_refused or is_unusable(judgement)):
+            return RunPoints(RunFolder(run), open_points(run, alone=True), judgement, card)
+    return None
+
+
 def warn_of_flight(flight: RunPoints) -> None:
     """Of its verdict."""
     if (verdict := flight.judgement) and verdict.needs_warning:
@@ -151,6 +164,8 @@ def _tabulate_photos(flight: RunPoints, points: PointDataset) -> pa.Table:
         frames, poses = (read_table(flight.folder.output_path(name), name) for name in ("frames", "poses"))
     except InputError:
         return PHOTOS.empty_table()
+    sources = as_list(stored_configuration(flight.folder).value("ingest.photos"))
+    frames = hide_folders(frames, flight.folder.facts.ingest.photo_root or "", sources)
     transform = points_transform(points, read_geoid(flight.folder), flight.folder.facts)
     return tabulate_photos(flight.flight_id, frames, poses, transform)
 

@@ -11,7 +11,7 @@ import typer
 from epitransfer.pipeline.core.errors import UsageError
 from epitransfer.schemas import SCORES, TABLES, TableSchema
 from epitransfer.schemas.curves import CURVES
-from epitransfer.schemas.flights import FLIGHTS
+from epitransfer.schemas.flights import CATALOGUE, FLIGHTS
 from epitransfer.schemas.photos import PHOTOS
 from epitransfer.stages.commands.json_output import format_json
 
@@ -27,7 +27,7 @@ def schema(
 ) -> None:
     """Shows type, unit, frame and meaning of every column."""
     of_runs = {**TABLES, SCORES.name: SCORES}
-    known = {**of_runs, CURVES.name: CURVES, FLIGHTS.name: FLIGHTS, PHOTOS.name: PHOTOS}
+    known = {**of_runs, CURVES.name: CURVES, FLIGHTS.name: FLIGHTS, PHOTOS.name: PHOTOS, CATALOGUE.name: CATALOGUE}
     table = table and table.lower()
     if table is not None and table not in known:
         raise UsageError("E-SCHEMA-01", f"unknown table {table}", expected=", ".join(known))

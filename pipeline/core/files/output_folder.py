@@ -13,6 +13,7 @@ from filelock import FileLock
 
 from epitransfer.pipeline.core.errors import MissingDependencyError, ResourceError, UsageError
 from epitransfer.pipeline.core.extras import install_command
+from epitransfer.pipeline.core.files.digests import digest_file
 from epitransfer.pipeline.core.files.locks import check_locks
 from epitransfer.pipeline.core.files.storage import call_storage, find_filesystem, move
 from epitransfer.pipeline.core.files.temporary_folders import temporary_folder
@@ -109,6 +110,13 @@ class OutputFolder:
         self._system.invalidate_cache()
         found = call_storage(self._location, lambda: self._system.find(f"{self._root}/{folder}", detail=True))
         return {path.removeprefix(f"{self._root}/"): one["size"] for path, one in found.items() if path[-1] != "/"}
+
+    def read_checksum(self, name: str) -> str:
+        """The SHA-256 of a file on a disk. Object storage keeps its own checksum, so nothing is downloaded."""
+        if self._local:
+            return digest_file(self._local / name)
+        self._system.invalidate_cache()
+        return f"{call_storage(self.locate(name), lambda: self._system.checksum(f'{self._root}/{name}')):x}"
 
     @contextmanager
     def open_scratch(self) -> Iterator[Path]:

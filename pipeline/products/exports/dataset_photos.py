@@ -1,36 +1,54 @@
 """The photos of all flights of a dataset, with their poses in its CRS.
 
 The file names the state of each flight that its rows belong to. So rows never outlive their points, and a flight whose
-rows a stopped command has not written gets them when it is collected again.
+rows are missing gets them when it is collected again. Each flight is one row group, so damage costs no other its rows.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from functools import cached_property
-from pathlib import Path
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path, PurePath
+from typing import BinaryIO
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 from pyproj import CRS
 
 from epitransfer.pipeline.core.errors import UsageError
 from epitransfer.pipeline.core.files.output_folder import OutputFolder
 from epitransfer.pipeline.core.files.storage import open_file
+from epitransfer.pipeline.core.files.tables import DAMAGE_ERRORS, open_parquet, open_writer, row_runs
 from epitransfer.pipeline.core.flight import camera_poses_from_table
 from epitransfer.pipeline.core.geodesy.crs import FrameTransform
 from epitransfer.pipeline.core.geodesy.crs_texts import split_height_axis
 from epitransfer.pipeline.core.geodesy.units import metres_per_unit
 from epitransfer.pipeline.core.geometry.rotations import quaternion_from_rotation
 from epitransfer.pipeline.core.points.geoparquet import GEO_VERSION, encode_wkb_column
+from epitransfer.pipeline.core.progress import list_first, say
 from epitransfer.schemas.photos import PHOTOS
 from epitransfer.schemas.points import GEOMETRY
 
 PHOTOS_FILE = "photos.parquet"
 _STATES_KEY = b"epitransfer:flights"
+
+
+def hide_folders(frames: pa.Table, root: str, sources: Sequence[str]) -> pa.Table:
+    """Lets the path of each image begin with the name of its source, or with as many folders as its id has.
+
+    The `root` of several sources may lie far above them, so that the paths would show the user's own folders.
+    """
+    if len(sources) < 2:
+        return frames
+    images = []
+    for frame_id, image in zip(frames["frame_id"].to_pylist(), frames["image"].to_pylist(), strict=True):
+        location = PurePath(root, image)
+        source = next(filter(location.is_relative_to, sources), location.parent)
+        depth = max(len(location.relative_to(source).parts), frame_id.count("/")) + 1
+        images.append("/".join(image.split("/")[-depth:]))
+    return frames.set_column(frames.schema.get_field_index("image"), "image", pa.array(images, pa.string()))
 
 
 def tabulate_photos(flight_id: str, frames: pa.Table, poses: pa.Table, transform: FrameTransform) -> pa.Table:
@@ -61,11 +79,17 @@ def tabulate_photos(flight_id: str, frames: pa.Table, poses: pa.Table, transform
 
 
 class DatasetPhotos:
-    """Keeps new rows until `write`. A flight's state is the key of its points."""
+    """Keeps new rows until `write`. A flight's state is the key of its points.
 
-    def __init__(self, folder: OutputFolder) -> None:
+    Only in a folder that `is_dataset`, a file that cannot be read counts as damaged. Elsewhere, it is the user's.
+    """
+
+    def __init__(self, folder: OutputFolder, *, is_dataset: bool) -> None:
         self._folder = folder
+        self._is_dataset = is_dataset
+        self._is_damaged = False
         self._new: dict[str, tuple[str, pa.Table]] = {}
+        self._states = self._read()[0]
 
     def has(self, flight_id: str, state: str) -> bool:
         """Whether the file has the rows of a flight in this state."""
@@ -77,10 +101,10 @@ class DatasetPhotos:
 
     def write(self, states: Mapping[str, str], crs: CRS, scratch: Path) -> None:
         """Stores the rows of the flights that are in these states, and drops all others."""
-        if not self._new and self._states.items() <= states.items():
+        if not (self._new or self._is_damaged) and self._states.items() <= states.items():
             return
         # Another machine may have added a flight meanwhile.
-        stored_states, stored = self._read(with_rows=True)
+        stored_states, stored = self._read()
         kept = [name for name, state in stored_states.items() if states.get(name) == state and name not in self._new]
         new = {name: rows for name, (state, rows) in self._new.items() if states.get(name) == state}
         is_kept = pc.is_in(stored["flight_id"], pa.array(kept, pa.string()))
@@ -90,32 +114,51 @@ class DatasetPhotos:
         column = {"encoding": "WKB", "geometry_types": ["Point Z"], "crs": split_height_axis(crs).to_json_dict()}
         geo = {"version": GEO_VERSION, "primary_column": GEOMETRY, "columns": {GEOMETRY: column}}
         tags = {**PHOTOS.arrow_schema().metadata, b"geo": json.dumps(geo), _STATES_KEY: json.dumps(self._states)}
-        pq.write_table(table.replace_schema_metadata(tags), scratch / PHOTOS_FILE, compression="zstd")
+        with open_writer(scratch / PHOTOS_FILE, table.schema.with_metadata(tags)) as writer:
+            for _, rows in row_runs(table, "flight_id"):
+                writer.write_table(table[rows])
         self._folder.put(scratch / PHOTOS_FILE, PHOTOS_FILE)
+        if self._is_damaged:
+            missing = list_first(sorted(states.keys() - self._states.keys()))
+            advice = f". To add the photos of {missing}, collect their runs again" if missing else ""
+            say(f"warning: {self._folder.locate(PHOTOS_FILE)} was damaged, and is written again{advice}")
+        self._is_damaged = False
         self._new.clear()
 
     def remove(self) -> None:
         """Deletes the file."""
-        if self._states:
+        if self._states or self._is_damaged:
             self._folder.remove(PHOTOS_FILE)
         self._states = {}
 
-    @cached_property
-    def _states(self) -> dict[str, str]:
-        return self._read(with_rows=False)[0]
-
-    def _read(self, *, with_rows: bool) -> tuple[dict[str, str], pa.Table]:
+    def _read(self) -> tuple[dict[str, str], pa.Table]:
+        """The states and the rows of the flights that are whole."""
         location = self._folder.locate(PHOTOS_FILE)
-        try:
-            with open_file(location) as stream:
-                file = pq.ParquetFile(stream, arrow_extensions_enabled=False)
-                states = json.loads(file.metadata.metadata[_STATES_KEY])
-                rows = file.read(use_threads=False) if with_rows else PHOTOS.empty_table()
-                return states, rows.cast(PHOTOS.arrow_schema())
-        except FileNotFoundError:
-            return {}, PHOTOS.empty_table()
-        except (ValueError, KeyError, TypeError) as error:
-            raise foreign_file_error(location) from error
+        with suppress(FileNotFoundError), open_file(location) as stream:
+            try:
+                return self._read_groups(stream)
+            except (KeyError, TypeError) as error:
+                raise foreign_file_error(location) from error
+            except DAMAGE_ERRORS as error:
+                if not self._is_dataset:
+                    raise foreign_file_error(location) from error
+                self._is_damaged = True
+        return {}, PHOTOS.empty_table()
+
+    def _read_groups(self, stream: BinaryIO) -> tuple[dict[str, str], pa.Table]:
+        file = open_parquet(stream)
+        tags = file.metadata.metadata
+        states = json.loads(tags[_STATES_KEY])
+        json.loads(tags[b"geo"])  # no checksum covers the footer
+        groups = []
+        for number in range(file.num_row_groups):
+            with suppress(*DAMAGE_ERRORS):
+                groups.append(file.read_row_group(number, use_threads=False).cast(PHOTOS.arrow_schema()))
+        rows = pa.concat_tables([PHOTOS.empty_table(), *groups])
+        if len(rows) != file.metadata.num_rows:
+            self._is_damaged = True
+            states = {name: states[name] for name in rows["flight_id"].unique().to_pylist()}
+        return states, rows
 
 
 def foreign_file_error(location: str) -> UsageError:

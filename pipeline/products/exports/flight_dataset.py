@@ -1,7 +1,11 @@
 """One GeoParquet dataset of many flights, with a table of them and a STAC collection.
 
 A flight is one file, so a reader sees all of it or nothing. That file also holds its row of the table. So the table and
-the collection can always be made again, whenever a command was stopped.
+the collection can always be made again, whenever a command was stopped. Only the mark of a withheld flight comes later
+than its file; its STAC item keeps a copy of that.
+
+Readers verify the checksum of each page. The table also has a checksum of each whole file, which covers the footer and
+needs no download. A flight whose file differs from it, or has none, is written again when its run is collected.
 
 The files of an earlier version get today's columns one by one, and its table last. So a command that was stopped
 meanwhile leaves each flight whole, and the next one goes on.
@@ -13,7 +17,7 @@ import json
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import cached_property
 from pathlib import Path
@@ -32,16 +36,19 @@ from epitransfer.pipeline.core.errors import UsageError
 from epitransfer.pipeline.core.facts import require
 from epitransfer.pipeline.core.files.output_folder import OutputFolder
 from epitransfer.pipeline.core.files.storage import open_file
+from epitransfer.pipeline.core.files.tables import DAMAGE_ERRORS, open_parquet, open_writer
 from epitransfer.pipeline.core.flight_label import LABEL_KEY, FlightLabel
 from epitransfer.pipeline.core.geodesy.crs import crs_height_datum
 from epitransfer.pipeline.core.geodesy.crs_texts import crs_label, join_height_axis, split_height_axis
 from epitransfer.pipeline.core.points.geoparquet import GEO_VERSION, PointDataset, PointsWriter
 from epitransfer.pipeline.core.points.stac import TileFile, build_stac_collection, build_stac_item
+from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.products.exports.dataset_photos import DatasetPhotos, foreign_file_error
 from epitransfer.pipeline.products.exports.point_files import join_row_groups
 from epitransfer.pipeline.quality.acceptance import acceptance_fields
 from epitransfer.pipeline.quality.assessment import Assessment
 from epitransfer.pipeline.quality.verdict import Judgement, verdict_tags
+from epitransfer.schemas import SchemaError
 from epitransfer.schemas.flights import FLIGHTS
 from epitransfer.schemas.points import BBOX, GEOMETRY, POINTS
 
@@ -62,7 +69,19 @@ _SURELY_TEXT = re.compile(r"(?i)(?!inf|nan|epoch)[a-z].*|\d{8}-[0-9a-f]{10}")
 # The beginnings of the photos' digests, by which a flight that has grown knows its earlier self.
 _PHOTOS_KEY = b"epitransfer:photos"
 _DIGEST_LENGTH = 12
+_MARK_KEY = "epitransfer:judgement"
+_MARK_COLUMNS = ("key", "accepted", "acceptance", "verdict", "verdict_reasons", "caution")
+_WITHHELD = "The flight is withheld: since it was collected, its map has failed [accept] or become unusable."
 _Row = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class _Footer:
+    """What the file of a flight says of it."""
+
+    row: _Row
+    crs: CRS
+    photos: set[str]  # their shortened digests
 
 
 class Layout(StrEnum):
@@ -95,11 +114,14 @@ class FlightDataset:
     def __init__(self, folder: OutputFolder, scratch: Path | None = None, *, is_plain: bool = False) -> None:
         self._folder, self._given_scratch = folder, scratch
         self._earlier: set[str] = set()  # the files that lack some of today's columns
-        self._read_json(_COLLECTION)
+        self._has_collection = self._read_json(_COLLECTION) is not None
+        self.has_damaged_table = False
+        self._stored_table = self._read(_TABLE)
         self._listed, self.crs = self._read_table()
         self.rows = self._find_flights(self._listed.values())  # by flight_id
         if self.rows != self._listed:
-            self.crs = self._read_footer(self.rows[min(self.rows)]["file"])[1] if self.rows else None
+            footers = filter(None, (self._read_footer(row["file"]) for row in self.rows.values()))
+            self.crs = next((footer.crs for footer in footers), self.crs if self.rows else None)
         self._layout = Layout.PLAIN if is_plain else Layout.FOLDERS
         if self.rows:
             self._layout = Layout.of_file(self.rows[min(self.rows)]["file"])
@@ -112,7 +134,7 @@ class FlightDataset:
     @cached_property
     def photos(self) -> DatasetPhotos:
         """Its table of photos, which `write_catalogue` stores."""
-        return DatasetPhotos(self._folder)
+        return DatasetPhotos(self._folder, is_dataset=self._has_collection)
 
     @property
     def location(self) -> str:
@@ -124,12 +146,23 @@ class FlightDataset:
         return require(self._given_scratch)
 
     def has(self, flight_id: str, key: str) -> bool:
-        """Whether these very points are there."""
-        if flight_id not in self.rows:
+        """Whether these very points are there, and whole. They may be delivered, so this ends `withhold`."""
+        row = self.rows.get(flight_id)
+        if row is None or row["key"] != key or not row["checksum"]:
             return False
+        if row["checksum"] != self._folder.read_checksum(row["file"]):
+            say(f"warning: {self._folder.locate(row['file'])} is damaged or changed, and is written again")
+            self.rows[flight_id] = row | {"checksum": None}
+            return False
+        self.rows[flight_id] = row | require(self._read_footer(row["file"])).row
+        return True
+
+    def withhold(self, flight_id: str, judgement: Judgement) -> None:
+        """Marks a flight whose map is unfit now. Its points stay."""
         row = self.rows[flight_id]
-        self.rows[flight_id] = row | self._read_footer(row["file"])[0]
-        return bool(self.rows[flight_id]["key"] == key)
+        if not row["caution"]:
+            say(f"warning: {self.location} withholds {row['name'] or flight_id} until its map is fit again")
+        self.rows[flight_id] = row | _describe_judgement(judgement) | {"caution": row["caution"] or _WITHHELD}
 
     def add(
         self,
@@ -147,6 +180,7 @@ class FlightDataset:
         row["file"] = self._layout.name_file(label.flight_id)
         self._read_json(_name_item(label.flight_id))
         tags = {_ROW_KEY: json.dumps(row), _PHOTOS_KEY: " ".join(sorted(shorten_digests(photos)))}
+        self._earlier.discard(row["file"])
         self._upgrade_files()
         is_partitioned = self._layout is Layout.PARTITIONS
         if is_partitioned and not any(map(_SURELY_TEXT.fullmatch, [label.flight_id, *self.rows])):
@@ -161,6 +195,7 @@ class FlightDataset:
                 writer.write(table)
         row["bytes"] = file.stat().st_size
         self._folder.put(file, row["file"])
+        row["checksum"] = self._folder.read_checksum(row["file"])
         self.rows[label.flight_id] = row
 
     def remove(self, flight_id: str) -> None:
@@ -172,7 +207,7 @@ class FlightDataset:
             for name in (_TEXT_PARTITION, _TABLE, _COLLECTION):
                 self._folder.remove(name)
             self.photos.remove()
-            self._listed = {}
+            self._listed, self._stored_table = {}, None
             self.crs = None
         self._folder.remove(_name_item(flight_id))
         self._folder.remove(file)
@@ -182,8 +217,8 @@ class FlightDataset:
 
     def read_photos(self, flight_id: str) -> set[str]:
         """The shortened digests of a flight's photos; none if version 0.5 or an earlier one collected it."""
-        with open_file(self._folder.locate(self.rows[flight_id]["file"])) as stream:
-            return set(pq.read_metadata(stream).metadata.get(_PHOTOS_KEY, b"").decode().split())
+        footer = self._read_footer(self.rows[flight_id]["file"])
+        return footer.photos if footer else set()
 
     def write_catalogue(self) -> None:
         """Brings the STAC items, the tables and the collection up to date with the points."""
@@ -197,28 +232,41 @@ class FlightDataset:
         for flight_id, row in self.rows.items():
             if row != self._listed.get(flight_id) or _name_item(flight_id) not in items:
                 self._write_json(_name_item(flight_id), _build_item(row, self.crs))
-        if self.rows != self._listed:
-            pq.write_table(tabulate_flights(self.rows.values(), self.crs), self._scratch / _TABLE)
-            self._folder.put(self._scratch / _TABLE, _TABLE)
-            self._listed = dict(self.rows)
+        self._write_table(tabulate_flights(self.rows.values(), self.crs))
         self.photos.write({flight_id: row["key"] for flight_id, row in self.rows.items()}, self.crs, self._scratch)
         files = [_as_tile(row) for row in self.rows.values()]
         self._write_json(_COLLECTION, build_stac_collection(files, self.crs, [*map(_name_item, self.rows)]))
+
+    def _write_table(self, table: pa.Table) -> None:
+        """Compares bytes and not rows, because no checksum covers the statistics that other readers trust."""
+        file = self._scratch / _TABLE
+        with open_writer(file, table.schema) as writer:
+            writer.write_table(table)
+        if (content := file.read_bytes()) != self._stored_table:
+            self._folder.put(file, _TABLE)
+        if self.has_damaged_table:
+            say(f"warning: {self._folder.locate(_TABLE)} was damaged, and is written again")
+        self.has_damaged_table = False
+        self._stored_table = content
+        self._listed = dict(self.rows)
 
     def _with_footprint(self, row: _Row) -> _Row:
         """Earlier versions stored none."""
         if row[GEOMETRY]:
             return row
         with open_file(self._folder.locate(row["file"])) as stream:
-            batches = pq.ParquetFile(stream).iter_batches(columns=["x", "y"], use_threads=False)
-            return row | {GEOMETRY: _outline_points(batches, _as_tile(row).bounds)}
+            try:
+                batches = open_parquet(stream).iter_batches(columns=["x", "y"], use_threads=False)
+                return row | {GEOMETRY: _outline_points(batches, _as_tile(row).bounds)}
+            except (*DAMAGE_ERRORS, IndexError) as error:
+                raise self._foreign_error(row["file"]) from error
 
     def _upgrade_files(self) -> None:
         for name in sorted(self._earlier):
             file = self._scratch / "upgraded.parquet"
             with open_file(self._folder.locate(name)) as stream:
                 try:
-                    _add_columns(pq.ParquetFile(stream, arrow_extensions_enabled=False), file)
+                    _add_columns(open_parquet(stream), file)
                 except pa.ArrowInvalid as error:
                     raise self._foreign_error(name) from error
             size = file.stat().st_size
@@ -228,36 +276,54 @@ class FlightDataset:
 
     def _find_flights(self, known: Iterable[_Row]) -> dict[str, _Row]:
         """The rows of the files that are there. Only unknown files are opened."""
-        by_file = {(row["file"], row["bytes"]): row for row in known}
+        by_file = {row["file"]: row for row in known}
         rows = {}
         for name, size in self._folder.list_sizes("points").items():
             if name.endswith(".parquet") and not Path(name).name.startswith("."):
-                row = by_file.get((name, size)) or self._read_footer(name)[0]
-                if row.get("file", _TEXT_PARTITION) != name:
+                row = by_file.get(name)
+                # The row of a damaged file stays, so that the flight can be collected again.
+                if not (row and row["bytes"] == size) and (footer := self._read_footer(name)):
+                    row = footer.row and footer.row | self._read_mark(footer.row) | {"bytes": size}
+                if row is None or row.get("file", _TEXT_PARTITION) != name:
                     raise self._foreign_error(name)
                 if row:
-                    rows[row["flight_id"]] = dict.fromkeys(FLIGHTS.arrow_schema().names) | row | {"bytes": size}
+                    rows[row["flight_id"]] = dict.fromkeys(FLIGHTS.arrow_schema().names) | row
         return dict(sorted(rows.items()))
 
-    def _read_footer(self, name: str) -> tuple[_Row, CRS]:
-        with open_file(self._folder.locate(name)) as stream, suppress(ValueError, KeyError, TypeError):
-            tags = pq.read_metadata(stream).metadata
+    def _read_mark(self, row: _Row) -> _Row:
+        """What `withhold` has changed in the row of a footer."""
+        item = self._read_json(_name_item(row["flight_id"]))
+        mark: _Row = item["properties"].get(_MARK_KEY, {}) if item else {}
+        return mark if mark.get("key") == row["key"] else {}
+
+    def _read_footer(self, name: str) -> _Footer | None:
+        """None if it is damaged."""
+        with open_file(self._folder.locate(name)) as stream, suppress(*DAMAGE_ERRORS):
+            tags = pq.read_metadata(stream).metadata or {}
+            if not tags.keys() >= {_VERSION, _ROW_KEY}:
+                raise self._foreign_error(name)
+            photos = tags.get(_PHOTOS_KEY, b"").decode().split()
+            footer = _Footer(json.loads(tags[_ROW_KEY]), read_crs(tags), set(photos))
             if int(tags[_VERSION]) < POINTS.version:
                 self._earlier.add(name)
-            return json.loads(tags[_ROW_KEY]), read_crs(tags)
-        raise self._foreign_error(name)
+            return footer
+        return None
 
     def _read_table(self) -> tuple[dict[str, _Row], CRS | None]:
-        if (data := self._read(_TABLE)) is None:
+        if self._stored_table is None:
             return {}, None
-        with suppress(ValueError):
-            table = pq.ParquetFile(pa.BufferReader(data), arrow_extensions_enabled=False).read(use_threads=False)
+        try:
+            table = open_parquet(pa.BufferReader(self._stored_table)).read(use_threads=False)
             if _is_earlier_table(table.schema):
                 # So each file is opened, and shows its own version.
                 return {}, None
             FLIGHTS.check(table)
             return {row["flight_id"]: row for row in list_rows(table)}, read_crs(table.schema.metadata)
-        raise self._foreign_error(_TABLE)
+        except DAMAGE_ERRORS as error:
+            if isinstance(error, SchemaError) or not self._has_collection:
+                raise self._foreign_error(_TABLE) from error
+        self.has_damaged_table = True
+        return {}, None
 
     def _read_json(self, name: str) -> Any:
         if (data := self._read(name)) is None:
@@ -292,6 +358,13 @@ def has_automatic_id(row: Mapping[str, Any]) -> bool:
     return any(row["flight_id"].endswith(f"-{photos['sha256'][:10]}") for photos in json.loads(row["inputs"])[:1])
 
 
+def read_footprint(row: Mapping[str, Any]) -> shapely.Geometry:
+    """That of a flight, in the CRS of its dataset. Earlier versions stored only the bounds."""
+    if row[GEOMETRY]:
+        return shapely.from_wkb(row[GEOMETRY])
+    return shapely.box(row["xmin"], row["ymin"], row["xmax"], row["ymax"])
+
+
 def _is_earlier_table(schema: pa.Schema) -> bool:
     version = int((schema.metadata or {}).get(_VERSION, FLIGHTS.version))
     return version < FLIGHTS.version and schema.names == FLIGHTS.arrow_schema().names[: len(schema)]
@@ -303,7 +376,7 @@ def _add_columns(stored: pq.ParquetFile, file: Path) -> None:
     new = [field for field in POINTS.arrow_schema() if field.name not in schema.names]
     schema = pa.schema([*schema, *new], {**schema.metadata, _VERSION: str(POINTS.version)})
     texts = ["frame_id", "tile", "flight_id"]
-    with pq.ParquetWriter(file, schema, compression="zstd", compression_level=1, use_dictionary=texts) as writer:
+    with open_writer(file, schema, use_dictionary=texts) as writer:
         for group in range(stored.num_row_groups):
             table = stored.read_row_group(group, use_threads=False)
             empty = (pa.nulls(len(table), field.type) for field in new)
@@ -316,8 +389,18 @@ def find_first_time_ns(points: PointDataset) -> int | None:
     return min(filter(None, firsts), default=None)
 
 
+def _describe_judgement(verdict: Judgement | None) -> _Row:
+    judged = verdict_tags(verdict)
+    return {
+        **acceptance_fields(verdict.acceptance if verdict else None),
+        "verdict": judged.get("verdict", ""),
+        "verdict_reasons": judged.get("verdict_reasons", "[]"),
+        "caution": judged.get("caution"),
+    }
+
+
 def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: Assessment) -> _Row:
-    label, judged = require(points.label), verdict_tags(verdict)
+    label = require(points.label)
     return {
         "flight_id": label.flight_id,
         "product": "dense" if points.is_dense else "points",
@@ -325,10 +408,7 @@ def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: As
         "first_time": find_first_time_ns(points),
         "last_time": points.last_time_ns,
         "clock": require(points.label).clock,
-        **acceptance_fields(verdict.acceptance if verdict else None),
-        "verdict": judged.get("verdict", ""),
-        "verdict_reasons": judged.get("verdict_reasons", "[]"),
-        "caution": judged.get("caution"),
+        **_describe_judgement(verdict),
         **errors.to_columns(),
         **{side.name: bound for side, bound in zip(BBOX, points.bounds, strict=True)},
         "crs": crs_label(points.crs),
@@ -360,6 +440,8 @@ def _build_item(row: _Row, crs: CRS) -> dict[str, Any]:
     folder = "../" + quote(row["file"].rpartition("/")[0], safe="/=")
     points = "Accepted points" if row.get("accepted") else "Points"
     item = build_stac_item([_as_tile(row)], crs, folder, f"{points} with the verdict {row['verdict']}", label)
+    if row["caution"]:
+        item["properties"][_MARK_KEY] = {name: row[name] for name in _MARK_COLUMNS}
     links = [{"rel": rel, "href": f"../{_COLLECTION}", "type": "application/json"} for rel in ("root", "collection")]
     return item | {"collection": LABEL_KEY, "links": links}
 

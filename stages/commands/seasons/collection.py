@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from itertools import product
 from typing import Any
 
 from epitransfer.pipeline.core.errors import EpiTransferError, MissingInformationError
@@ -20,8 +21,14 @@ from epitransfer.pipeline.core.geodesy.vertical_datums import UNCONVERTIBLE
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.products.exports.flight_dataset import FlightDataset
 from epitransfer.stages.commands.app import environment_error
-from epitransfer.stages.commands.dataset_update import StoredFlight, store_flights
-from epitransfer.stages.commands.run_points import RunPoints, list_dataset_doubts, open_run_points, warn_of_flight
+from epitransfer.stages.commands.dataset_update import StoredFlight, store_flights, withhold_flight
+from epitransfer.stages.commands.run_points import (
+    RunPoints,
+    list_dataset_doubts,
+    open_run_points,
+    open_unfit_flight,
+    warn_of_flight,
+)
 from epitransfer.stages.commands.seasons.datasets import SeasonDatasets, open_datasets, read_datasets
 from epitransfer.stages.commands.seasons.layout import Season
 from epitransfer.stages.engine.results import read_label
@@ -44,6 +51,7 @@ class Collection:
 def collect_cards(season: Season, mapped: Sequence[str], cards: Sequence[str]) -> Collection:
     """Adds the flights that this call has `mapped`. Those of the other `cards`, and of cards that are gone, stay.
 
+    Those of cards whose maps are unfit now are marked.
     A dataset that cannot be written is the problem of these flights. It must not cost the table of the season.
     """
     try:
@@ -65,13 +73,17 @@ def _update_datasets(season: Season, mapped: Sequence[str], waiting: set[str]) -
             flights.append(open_run_points(season.runs / name, dense=False, strict=season.options.strict, card=name))
         except EpiTransferError as error:
             refused[name] = error
+    unfit = filter(None, (open_unfit_flight(season.runs / name, name) for name in sorted({*waiting, *refused})))
+    set_aside = list_set_aside(season)
     with open_datasets(season) as datasets:
+        for flight, dataset in product(unfit, datasets.all):
+            withhold_flight(flight, dataset, set_aside, {*mapped, *waiting})
         flights, copies = _set_copies_aside(flights, datasets.all, waiting)
         flights, twins = _set_twins_aside(_put_usual_first(flights))
         for flight in flights:
             warn_of_flight(flight)
-        stored, unfit = _store(flights, datasets, list_set_aside(season))
-    refused |= {str(flight.card): error for flight, error in (twins | unfit).items()}
+        stored, left_out = _store(flights, datasets, set_aside)
+    refused |= {str(flight.card): error for flight, error in (twins | left_out).items()}
     for one in stored:
         for earlier in one.replaced:
             say(f"note: in the dataset, {one.flight.card} replaces {earlier}, an earlier state of that flight")

@@ -79,7 +79,7 @@ def map_season(season: Season, jobs: int) -> SeasonResult:
     with FileLock(season.runs / ".flights.lock", fallback_to_soft=False):
         collection = collect_cards(season, sorted(name for name, one in outcomes.items() if one.has_map), names)
         flights = list_flights(season, names, outcomes, collection)
-        table = write_table(season, flights)
+        table = write_table(season, flights, collection)
         if season.has_sites or (season.deliveries / "index.html").exists():
             write_list(season.deliveries, list_deliveries(flights))
     failed = sorted({*collection.refused, *(name for name, outcome in outcomes.items() if outcome.exit_code)})

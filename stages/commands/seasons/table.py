@@ -1,4 +1,4 @@
-"""The table of a season, `flights.csv`: one row for each flight."""
+"""The tables of a season, with one row for each flight: `flights.csv`, and the catalogue `flights.parquet`."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.terminal import align_columns
+from epitransfer.pipeline.products.exports.season_catalogue import encode_catalogue
 from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
 from epitransfer.pipeline.products.report.web_list import Delivery
 from epitransfer.pipeline.quality.assessment import assess
@@ -159,24 +160,35 @@ def list_deliveries(flights: Sequence[SeasonFlight]) -> dict[str, Delivery]:
     return {one.flight: Delivery(Path(one.dataset or "").name, explain_refusal(one)) for one in flights}
 
 
-def write_table(season: Season, flights: Sequence[SeasonFlight]) -> Path:
-    """A table that the user has written or changed stays, and this one gets a number."""
+def write_table(season: Season, flights: Sequence[SeasonFlight], collection: Collection) -> Path:
+    """Writes both tables, and returns the path of the CSV file."""
+    # If the datasets cannot be read, their catalogue stays as it is.
+    if collection.datasets:
+        is_dataset = Path(season.dataset).resolve() == season.root.resolve()
+        name = "catalogue.parquet" if is_dataset else "flights.parquet"
+        _write_own(season, season.root / name, encode_catalogue(collection.datasets, season.root))
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(column.name for column in fields(SeasonFlight))
     writer.writerows(map(_format_cell, asdict(flight).values()) for flight in flights)
-    content = text.getvalue().encode(errors="backslashreplace")
+    return _write_own(season, season.root / "flights.csv", text.getvalue().encode(errors="backslashreplace"))
+
+
+def _write_own(season: Season, wanted: Path, content: bytes) -> Path:
+    """Writes a table if it has changed. One that the user has written or changed stays, and ours gets a number."""
     # Copies tell our table from the user's. With two of them, a kill between the steps does no harm.
-    last = season.runs / ".flights.csv"
-    coming = season.runs / ".flights.next.csv"
+    last = season.runs / f".{wanted.name}"
+    coming = season.runs / f".{wanted.stem}.next{wanted.suffix}"
     own = [copy.read_bytes() for copy in (last, coming) if copy.is_file()]
-    path = season.root / "flights.csv"
+    path = wanted
     for number in count(2):
         if not os.path.lexists(path) or (path.is_file() and not path.is_symlink() and path.read_bytes() in own):
             break
         say(f"warning: {path} stays as it is, because the last call did not write it so")
-        path = season.root / f"flights-{number}.csv"
+        path = wanted.with_stem(f"{wanted.stem}-{number}")
     if path.exists():
+        if path.read_bytes() == content:
+            return path
         write_whole(last, path.read_bytes())
     write_whole(coming, content)
     write_whole(path, content)

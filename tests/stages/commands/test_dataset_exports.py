@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+from pathlib import Path
 from urllib.parse import unquote
 
 import duckdb
@@ -11,15 +12,18 @@ import laspy
 import numpy as np
 import pandas as pd
 import pyarrow.dataset as ds
+import pyarrow.parquet as pq
 import pyogrio
 import pytest
 import shapely
 from pyproj import Transformer
 
 from epitransfer import open_run
+from epitransfer.pipeline.core.errors import MissingInformationError
+from epitransfer.stages.commands.export_dataset import _refuse_several_zeros
 from tests.support.flights import copied, epitransfer
 from tests.support.renamed_runs import copy_as_flight
-from tests.support.season_cards import write_flight
+from tests.support.season_cards import list_control_rows, write_flight
 from tests.support.web_page import write_outline
 
 pytestmark = pytest.mark.costly
@@ -168,12 +172,62 @@ def test_a_cut_is_no_reference_for_its_flights(datasets, tmp_path, name):
 
 
 @pytest.mark.slow
-def test_a_cut_never_has_the_same_ground_from_two_zeros(small_flight, tmp_path):
+def test_a_cut_never_joins_two_zeros_of_heights(small_flight, tmp_path):
+    def map_both(dataset, *settings):
+        for month in (5, 6):
+            words = "--photos", f"photos{month}", "--out", f"run{month}", "--to", "fuse"
+            assert epitransfer("run", *words, *settings, cwd=tmp_path).returncode == 0
+        assert epitransfer("collect", "run5", "run6", "--to", dataset, cwd=tmp_path).returncode == 0
+
     for month in (5, 6):
-        write_flight(tmp_path / f"photos{month}", small_flight / "photos", month=month, count=3)
-        words = "--photos", f"photos{month}", "--out", f"run{month}", "--to", "fuse"
-        assert epitransfer("run", *words, "--set", "ingest.height_datum=takeoff", cwd=tmp_path).returncode == 0
-    assert epitransfer("collect", "run5", "run6", "--to", "dataset", cwd=tmp_path).returncode == 0
+        write_flight(tmp_path / f"photos{month}", small_flight / "photos", month=month, count=5)
+    map_both("dataset", "--set", "ingest.height_datum=takeoff")
     done = epitransfer("export", tmp_path / "dataset", "--to", tmp_path / "a.laz", "--no-strict")
     assert (done.returncode, (tmp_path / "a.laz").exists()) == (4, False)
     export(tmp_path / "dataset", tmp_path / "a.laz", *re.search(r"(--flight) (\S+);", done.stderr).groups())
+
+    (tmp_path / "list.txt").write_text("\n".join(["EPSG:32617+5703", *list_control_rows(small_flight), ""]))
+    map_both("new", "--set", "refine.control_points=list.txt")
+    assert pd.read_parquet(export(tmp_path / "new", tmp_path / "both.parquet")).flight_id.nunique() == 2
+
+
+@pytest.mark.parametrize("datum", ["takeoff", "local", "unknown", "control"])
+def test_flights_far_apart_have_two_zeros_too(datum):
+    rows = [{"flight_id": name, "name": None} for name in IDS]
+    _refuse_several_zeros(rows[:1], datum, "")
+    with pytest.raises(MissingInformationError, match="own zero"):
+        _refuse_several_zeros(rows, datum, "")
+
+
+@pytest.mark.slow
+def test_no_file_of_a_dataset_or_of_a_cut_names_a_folder(small_flight, tmp_path):
+    """The paths of all settings are absolute, and the flight is out of date and not accepted."""
+    home = shutil.copytree(small_flight, tmp_path / "Anna")
+    shutil.copy(Path(__file__).parents[2] / "data/grids/us_noaa_g2018u0.tif", home / "geoid.tif")
+    write_outline(
+        home / "site.geojson",
+        shapely.Point(pd.read_csv(home / "gcp_list.txt", sep=r"\s+", skiprows=1).iloc[0, :2]).buffer(500.0),
+    )
+    paths = {
+        "ingest.camera": "camera.yaml",
+        "ingest.geoid": "geoid.tif",
+        "refine.control_points": "gcp_list.txt",
+        "export.area": "site.geojson",
+    }
+    settings = [f"--set={key}={home / name}" for key, name in paths.items()]
+    (card := tmp_path / "media/card").mkdir(parents=True)
+    shutil.move(home / "photos/DJI_0006.JPG", card)
+    sources = ["--photos", card, *(word for name in ("photos", "logs", "lidar") for word in (f"--{name}", home / name))]
+    done = epitransfer("run", *sources, *settings, "--set=accept.coverage=0.99", "--out", home / "run", "--no-strict")
+    assert done.returncode == 0, done.stderr
+    (home / "camera.yaml").write_text(f"{(home / 'camera.yaml').read_text()}\n# edited")
+
+    out = home / "out"
+    assert epitransfer("collect", home / "run", "--to", out / "dataset", "--no-strict").returncode == 0
+    for suffix in ("csv", "laz", "copc.laz", "ply", "gpkg", "parquet"):
+        export(out / "dataset", out / f"cut.{suffix}", "--no-strict", "--area", home / "site.geojson")
+    texts = {file: file.read_bytes().decode("latin-1") for file in out.rglob("*") if file.is_file()}
+    texts |= {file: texts[file] + str(pq.read_table(file).to_pydict()) for file in out.rglob("*.parquet")}
+    assert all(words in texts[out / "dataset/flights.parquet"] for words in ("camera.yaml", "Not accepted", "of date"))
+    assert [file for file, text in texts.items() if "Anna/" in text or tmp_path.name in text] == []
+    assert {"card/DJI_0006.JPG", "photos/DJI_0001.JPG"} <= {*pd.read_parquet(out / "dataset/photos.parquet").image}

@@ -20,6 +20,7 @@ import epitransfer as package
 from epitransfer.pipeline.core.extras import EXTRAS, Extra
 from epitransfer.pipeline.products.report.web_list import write_list
 from epitransfer.stages.commands.seasons import steps
+from epitransfer.stages.commands.seasons.collection import Collection
 from epitransfer.stages.commands.seasons.layout import Season, SeasonOptions
 from epitransfer.stages.commands.seasons.table import SeasonFlight, list_deliveries, write_table
 from tests.support.files.recordings import record_flight
@@ -205,11 +206,11 @@ def test_only_its_own_table_is_replaced(tmp_path):
     season = Season(tmp_path, SeasonOptions())
     season.runs.mkdir()
     (tmp_path / "flights.csv").write_text("logbook")
-    assert write_table(season, [SeasonFlight("may", "")]).name == "flights-2.csv"
-    table = write_table(season, [SeasonFlight("=june", "")])
+    assert write_table(season, [SeasonFlight("may", "")], Collection()).name == "flights-2.csv"
+    table = write_table(season, [SeasonFlight("=june", "")], Collection())
     assert (table.name, table.read_text().splitlines()[1][:7]) == ("flights-2.csv", "'=june,")
     table.write_text(changed := f"{table.read_text()}a remark")
-    assert write_table(season, []).name == "flights-3.csv"
+    assert write_table(season, [], Collection()).name == "flights-3.csv"
     assert [(tmp_path / "flights.csv").read_text(), table.read_text()] == ["logbook", changed]
 
 

@@ -230,6 +230,11 @@ class ExportConfig(BaseModel):
         json_schema_extra={"path": True},
     )
 
+    def locate(self, file: ExportFile, run: Path) -> Path:
+        """The path of a file on the disk. Of an upload, the run keeps a copy."""
+        folder = Path(self.folder) if self.folder and "://" not in self.folder else run / "exports"
+        return folder / file.to.replace("\\", "/")
+
     @property
     def surfaces(self) -> list[SurfaceCut]:
         """Those in its files."""

@@ -12,16 +12,17 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from epitransfer.pipeline.core.errors import UsageError, run_checks
-from epitransfer.pipeline.core.export_settings import ExportFile, Product
+from epitransfer.pipeline.core.export_settings import ExportConfig, ExportFile, Product
+from epitransfer.pipeline.core.files.digests import digest_json
 from epitransfer.pipeline.core.files.layout import MANIFEST
 from epitransfer.pipeline.core.files.storage import refuse_url
 from epitransfer.pipeline.core.files.temporary_folders import temporary_folder
 from epitransfer.pipeline.core.workers.executors import import_quickly
 from epitransfer.pipeline.core.workers.machine import choose_jobs
 from epitransfer.pipeline.products.exports.formats import CRS_FILE, FormatKind, describe_formats, find_format
-from epitransfer.pipeline.products.exports.uploads import Uploads
+from epitransfer.pipeline.products.exports.uploads import Uploads, list_earlier_deliveries
 from epitransfer.pipeline.quality.verdict import result_fields, warn_of_verdict
-from epitransfer.stages.commands.export_requests import Export, ExportRequest, check_request
+from epitransfer.stages.commands.export_requests import Export, ExportRequest, check_request, digest_points
 from epitransfer.stages.commands.json_output import format_json
 from epitransfer.stages.commands.options import Strict
 from epitransfer.stages.engine.run_folder import RunFolder
@@ -182,13 +183,39 @@ def check_exports(folder: RunFolder, configuration: Configuration) -> list[Expor
     from epitransfer.pipeline.products.exports.files import check_writable  # noqa: PLC0415 - as above
     from epitransfer.stages.commands.export_products import find_destination  # noqa: PLC0415
 
-    _open_uploads(folder, configuration)
+    uploads = _open_uploads(folder, configuration)
+    # Other settings give other files. Without a change, files of another run may be equal, and then they stay.
+    is_changed = folder.workflow and digest_json(configuration.overrides) != digest_json(folder.workflow)
     requests = _list_requests(folder, configuration)
     for request in requests:
         request.format.check_installed()
         check_writable(request.to)
-        find_destination(folder, request).check()
+        destination = find_destination(folder, request)
+        try:
+            destination.check()
+            if uploads and is_changed:
+                uploads.check(destination.list_whole_files())
+        except UsageError as error:
+            if error.code == "E-EXPORT-04" and not Path(error.where).is_relative_to(folder.root.resolve()):
+                error.hint += ". If it belongs to another run, deliver into RUN/exports: --set export.folder=none"
+            raise
     return requests
+
+
+def describe_earlier_deliveries(folder: RunFolder, *, with_site: bool = False) -> list[str]:
+    """A warning, if files of an earlier map are left that the workflow no longer lists. `sites` renews its own."""
+    from epitransfer.stages.engine.workflow import find_configuration  # noqa: PLC0415 - as above
+
+    config = find_configuration(folder).sections.get("export") or ExportConfig()
+    listed = [config.locate(file, folder.root) for file in config.files]
+    urls = [f"{(config.folder or '').rstrip('/')}/{file.to}" for file in config.files]
+    left = list_earlier_deliveries(folder, digest_points(folder), [*listed, *urls])
+    if left and not with_site:
+        from epitransfer.pipeline.products.report.web_list import SITE  # noqa: PLC0415
+
+        left = [one for one in left if Path(one).parts[-2:] != (folder.root.name, SITE)]
+    names = ", ".join(left)
+    return [f"these files show an earlier map; delete them, or list them in [export] again: {names}"] if left else []
 
 
 def check_export_formats(folder: RunFolder, configuration: Configuration) -> None:
@@ -199,11 +226,10 @@ def check_export_formats(folder: RunFolder, configuration: Configuration) -> Non
 
 def _list_requests(folder: RunFolder, configuration: Configuration) -> list[ExportRequest]:
     config = configuration.sections["export"]
-    is_local = config.folder and "://" not in config.folder
     requests: list[ExportRequest] = []
     for file in config.files:
         refuse_url(file.to, "give export.folder the URL, and each file only its name")
-        to = Path(config.folder if is_local else folder.root / "exports") / file.to.replace("\\", "/")
+        to = config.locate(file, folder.root)
         # The outline of the site is no pile, and a lens has no place.
         is_map = find_format(to, file.product).kind not in (FormatKind.VOLUMES, FormatKind.CAMERA, FormatKind.PAIR)
         area = file.area or (config.area if is_map else None)
@@ -269,7 +295,8 @@ def add_exports(requests: Sequence[ExportRequest], done: dict[Path, Export], pla
 
     def finish(request: ExportRequest, export: Export) -> None:
         if uploads:
-            uploads.send(request.to, find_destination(plan.folder, request).list_whole_files(), renews=True)
+            files = find_destination(plan.folder, request).list_whole_files()
+            uploads.send(request.to, files, map_key=digest_points(plan.folder))
             export = replace(export, path=uploads.locate(request.to))
         done[request.to] = export
 

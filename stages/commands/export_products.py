@@ -24,7 +24,7 @@ from epitransfer.pipeline.quality.verdict import Judgement, verdict_fields
 from epitransfer.stages.commands.export_job import ExportJob, MapReader
 from epitransfer.stages.commands.export_needs import MOSAICS, find_stage
 from epitransfer.stages.commands.export_report import list_report_sources
-from epitransfer.stages.commands.export_requests import Export, ExportRequest
+from epitransfer.stages.commands.export_requests import Export, ExportRequest, digest_points
 from epitransfer.stages.engine.delivery import Clearance, judge_delivery
 from epitransfer.stages.engine.plan import PlannedProduct, RunPlan, open_executor, predict_product_key
 from epitransfer.stages.engine.registry import with_product_sections
@@ -199,7 +199,7 @@ class Exporter:
         summary = label_lengths(summary, has_unit=folder.facts.ingest.has_unit)
         seconds = time.perf_counter() - began
         timing = {"seconds": round(seconds, 3)} | work.clock.to_json(seconds)
-        _locate(request, provenance).describe(summary, timing)
+        _locate(request, provenance).describe(summary, timing, digest_points(folder))
         return Export(request.to, request.product, summary, verdict)
 
     @contextmanager

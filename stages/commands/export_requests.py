@@ -20,13 +20,14 @@ from epitransfer.pipeline.core.export_settings import (
     parse_base,
 )
 from epitransfer.pipeline.core.facts import IngestFacts
+from epitransfer.pipeline.core.files.digests import digest_json
 from epitransfer.pipeline.core.lengths import check_unit
 from epitransfer.pipeline.core.points.class_codes import PointClass, parse_classes
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.products.exports.formats import ExportFormat, FormatKind, find_format
 from epitransfer.pipeline.quality.verdict import Judgement
 from epitransfer.stages.commands.export_needs import MOSAICS, ProductRow, find_row
-from epitransfer.stages.engine.run_folder import output_name
+from epitransfer.stages.engine.run_folder import RunFolder, output_name
 
 
 class ExportRequest(ExportOptions):
@@ -170,6 +171,12 @@ def _check_inputs(request: ExportRequest) -> None:
         from epitransfer.pipeline.inputs.readers.lidar.height_rasters import read_raster_crs  # noqa: PLC0415
 
         read_raster_crs(request.base)
+
+
+def digest_points(folder: RunFolder) -> str:
+    """Tells the maps of a run apart: by their sparse and dense points."""
+    outputs = [(folder.stage_record(name) or {}).get("outputs", {}) for name in ("fuse", "dense")]
+    return digest_json([one[name]["sha256"] for one in outputs for name in ("points", "dense") if name in one])
 
 
 def check_destination(run: Path, to: Path) -> None:

@@ -22,7 +22,13 @@ from epitransfer.pipeline.core.workers.machine import choose_jobs
 from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
 from epitransfer.pipeline.quality.assessment import assess
 from epitransfer.pipeline.quality.verdict import gap_fields, result_fields
-from epitransfer.stages.commands.export import add_exports, check_export_crs, check_exports, list_due_exports
+from epitransfer.stages.commands.export import (
+    add_exports,
+    check_export_crs,
+    check_exports,
+    describe_earlier_deliveries,
+    list_due_exports,
+)
 from epitransfer.stages.commands.export_requests import Export
 from epitransfer.stages.commands.json_output import format_json
 from epitransfer.stages.commands.options import Strict
@@ -206,6 +212,8 @@ def run_workflow(
             has_due_exports=lambda: bool(requests and list_due_exports(folder, configuration)),
             add_exports=partial(add_exports, requests, done, strict=strict) if requests else None,
         )  # fmt: skip
+    for text in describe_earlier_deliveries(folder):
+        say(f"warning: {text}")
     clearance = _judge_stages(folder, configuration, records, strict=strict, has_exports=bool(requests))
     if isinstance(clearance.refusal, UnusableMapError) and last is None and "report" not in records:
         # Its own error must not hide why the map is refused.

@@ -52,9 +52,7 @@ def write_site(run: Path, place: Path, jobs: int, *, strict: bool) -> None:
 
     folder = RunFolder(run)
     config = stored_configuration(folder).sections.get("export") if folder.manifest else None
-    if config and any(
-        (Path(config.folder or run / "exports") / one.to).resolve() == place.resolve() for one in config.files
-    ):
+    if config and any(config.locate(one, run).resolve() == place.resolve() for one in config.files):
         # The workflow writes it, with its own options.
         judge_delivery(folder, strict=strict).require()
         return

@@ -28,6 +28,7 @@ from epitransfer.pipeline.core.files.storage import follow_move, move
 from epitransfer.pipeline.core.files.writing import json_text, sync, write_json
 from epitransfer.pipeline.core.stage_records import replaced_inputs
 from epitransfer.pipeline.core.stop import RunStop
+from epitransfer.pipeline.core.texts import rewrite_texts
 from epitransfer.pipeline.core.versions import installed_versions
 from epitransfer.pipeline.quality.verdict import Judgement, judge_run
 from epitransfer.schemas import TABLES
@@ -108,11 +109,7 @@ class RunFolder:
     def source(self) -> WorkflowSource:
         """The file that this configuration comes from. Earlier versions did not record it."""
         stored = self.manifest.get("source", {})
-        root = self.root.resolve()
-        old_root = self.manifest.get("root", str(root))
-        # In the copy of a whole project, the run has kept its name, and has its own file.
-        follow = partial(follow_move, old_root=old_root, new_root=root, or_copy=Path(old_root).name == root.name)
-        file, card = follow(stored.get("file", "")), follow(stored.get("card", ""))
+        file, card = self._follow_move([stored.get("file", ""), stored.get("card", "")])
         return WorkflowSource(file, stored.get("typed"), card)
 
     @property
@@ -121,14 +118,10 @@ class RunFolder:
         return self._stored.get("cleaned", ())
 
     def _follow_move(self, value: Any) -> Any:
-        if isinstance(value, dict):
-            return {key: self._follow_move(item) for key, item in value.items()}
-        if isinstance(value, list):
-            return [*map(self._follow_move, value)]
-        if not isinstance(value, str):
-            return value
-        root = self.root.resolve()
-        return follow_move(value, self.manifest.get("root", str(root)), root)
+        root, stored = self.root.resolve(), self.manifest.get("workflow", {})
+        witness = self.manifest.get("source", {}).get("file") or str(stored.get("ingest", {}).get("photos"))
+        follow = partial(follow_move, old_root=self.manifest.get("root", str(root)), new_root=root, witness=witness)
+        return rewrite_texts(value, lambda text: follow(text, is_output=text == stored.get("export", {}).get("folder")))
 
     @property
     def facts(self) -> RunFacts:

@@ -122,18 +122,33 @@ def refuse_url(location: str | os.PathLike[str], hint: str = "use a folder on a 
         )  # fmt: skip
 
 
-def follow_move(path: str, old_root: str, new_root: Path, *, or_copy: bool = False) -> str:
-    """The place of a path or a glob that has moved along with a folder, `or_copy`; else the path itself."""
+def follow_move(path: str, old_root: str, new_root: Path, *, witness: str = "", is_output: bool = False) -> str:
+    """The place of a path or a glob that was moved or copied along with a folder; else the path itself.
+
+    If the `witness`, such as a workflow file, came along, so did its project: an output there need not exist yet.
+    """
 
     def exists(name: str) -> bool:
         return os.path.lexists(name) or any(glob.iglob(name, recursive=True))  # noqa: PTH207 - a whole pattern
 
-    if old_root != str(new_root) and Path(path).is_absolute() and (or_copy or not exists(path)):
-        # Raised for two drives of Windows.
-        with suppress(ValueError):
-            moved = os.path.normpath(new_root / os.path.relpath(path, old_root))
-            return moved if exists(moved) else path
+    if old_root == str(new_root) or not Path(path).is_absolute():
+        return path
+    # Raised for two drives of Windows.
+    with suppress(ValueError):
+        moved = os.path.normpath(new_root / os.path.relpath(path, old_root))
+        has_project = follow_move(witness, old_root, new_root) != witness
+        if Path(path).is_relative_to(os.path.commonpath([witness, old_root]) if has_project else old_root):
+            return moved if is_output or exists(moved) else path
+        # A folder above the new root exists in any case, which shows nothing.
+        is_copied = keeps_place(path, old_root, new_root) and not Path(old_root).is_relative_to(path)
+        return moved if exists(moved) and (is_copied or not exists(path)) else path
     return path
+
+
+def keeps_place(path: str, old_root: str, new_root: Path) -> bool:
+    """Whether a folder has the names that it had below its common parent with a path, as in a copy of that parent."""
+    names = Path(old_root).relative_to(os.path.commonpath([path, old_root])).parts
+    return new_root.parts[len(new_root.parts) - len(names) :] == names
 
 
 def move(source: Path, target: Path) -> None:

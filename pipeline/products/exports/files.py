@@ -212,9 +212,9 @@ class Destination:
         """The files of the last export to this place, with any key; none if one is missing or was changed."""
         return list(self._record.files) if self._is_whole else []
 
-    def describe(self, summary: str, timing: Mapping[str, object] | None = None) -> None:
-        """Stores one line on the finished export, and where its time went."""
-        self._store(replace(self._record, summary=summary, timing=timing or {}))
+    def describe(self, summary: str, timing: Mapping[str, object] | None = None, map_key: str = "") -> None:
+        """Stores one line on the finished export, where its time went, and which map it shows."""
+        self._store(replace(self._record, summary=summary, timing=timing or {}, map_key=map_key))
 
     def check(self) -> None:
         """Raises what can be told before the work: a file in the way, or a file in place of the folder."""

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from filelock import FileLock
-
-from epitransfer.pipeline.core.errors import UsageError
+from epitransfer.pipeline.core.errors import EpiTransferError, UsageError
 from epitransfer.pipeline.core.files.digests import digest_file, digest_remote
-from epitransfer.pipeline.core.files.layout import STATE_FOLDER
 from epitransfer.pipeline.core.files.output_folder import OutputFolder
-from epitransfer.pipeline.core.files.writing import write_json
-from epitransfer.pipeline.products.exports.records import ExportingRun
+from epitransfer.pipeline.products.exports.records import ExportingRun, ExportRecords
+
+# Follows the URL of the main file of a workflow's export, in the entry that has the key of its map.
+_MAP = " map"
 
 
 class Uploads:
@@ -24,8 +22,9 @@ class Uploads:
         self._run = run
         self._local = local.resolve()
         self._remote = OutputFolder(url)
-        self._path = run.root / STATE_FOLDER / "uploads.json"
-        self._known = self._read()
+        self._records = ExportRecords(run.root)
+        # SHA-256, by URL with that digest or with the storage's version.
+        self._known = self._records.read_uploads()
 
     def locate(self, file: Path) -> str:
         """The URL that a local file goes to."""
@@ -36,26 +35,42 @@ class Uploads:
         present = {file: self._digest_present(file) for file in files}
         return {file: sha256 for file, sha256 in present.items() if sha256 != self._run.digests.digest(file)}
 
-    def send(self, target: Path, files: Iterable[Path], *, overwrite: bool = False, renews: bool = False) -> None:
-        """Uploads the files of one export. `renews` replaces the run's own; `overwrite` also any file at the target."""
-        target = target.resolve()
+    def check(self, files: Iterable[Path]) -> None:
+        """Raises a UsageError if a file that the run did not write is in the place of one of these."""
+        for file in files:
+            if (present := self._digest_present(file)) and not self._is_own(file, present):
+                raise self._in_the_way_error(file, is_own=False, can_overwrite=False)
+
+    def send(self, target: Path, files: Iterable[Path], *, overwrite: bool = False, map_key: str = "") -> None:
+        """Uploads the files of one export. `overwrite` replaces the run's own, and any file at the target.
+
+        A workflow gives the key of its map, and replaces its own files without being asked.
+        """
+        target, renews = target.resolve(), bool(map_key)
         # The file that readers open comes last.
-        due = self.list_due(sorted(files, key=lambda file: file in (target, target / "index.html")))
+        files = sorted(files, key=lambda file: file in (target, target / "index.html"))
+        due = self.list_due(files)
         for file, present in due.items():
-            is_own = f"{self.locate(file)} {present}" in self._known
+            is_own = self._is_own(file, present)
             is_named = file.is_relative_to(target)
             if present and not ((overwrite and is_named) or (is_own and (overwrite or renews))):
-                can_overwrite = not renews and (is_named or is_own)
-                raise UsageError(
-                    "E-EXPORT-04", "the file already exists; nothing was uploaded", where=self.locate(file),
-                    found="an earlier export" if is_own else "a file that this run did not write",
-                    hint=f"{'add --overwrite to replace it' if can_overwrite else 'delete it'}, or choose another name",
-                )  # fmt: skip
+                raise self._in_the_way_error(file, is_own=is_own, can_overwrite=not renews and (is_named or is_own))
         digests = {file: self._run.digests.digest(file) for file in due}
         self._remember({f"{self.locate(file)} {sha256}": sha256 for file, sha256 in digests.items()})
         for file in due:
             self._remote.put(file, self._name(file))
-        self._remember({self._version(file): sha256 for file, sha256 in digests.items()})
+        shown = {self.locate(file) + _MAP: map_key for file in files[-1:] if renews}
+        self._remember({self._version(file): sha256 for file, sha256 in digests.items()} | shown)
+
+    def _is_own(self, file: Path, present: str) -> bool:
+        return f"{self.locate(file)} {present}" in self._known
+
+    def _in_the_way_error(self, file: Path, *, is_own: bool, can_overwrite: bool) -> UsageError:
+        return UsageError(
+            "E-EXPORT-04", "the file already exists; nothing was uploaded", where=self.locate(file),
+            found="an earlier export" if is_own else "a file that this run did not write",
+            hint=f"{'add --overwrite to replace it' if can_overwrite else 'delete it'}, or choose another name",
+        )  # fmt: skip
 
     def _name(self, file: Path) -> str:
         return file.resolve().relative_to(self._local).as_posix()
@@ -70,14 +85,29 @@ class Uploads:
         except FileNotFoundError:
             return ""
 
-    def _read(self) -> dict[str, str]:
-        """SHA-256, by URL with that digest or with the storage's version."""
-        with suppress(OSError, ValueError, TypeError):
-            return dict(json.loads(self._path.read_bytes()))
-        return {}
-
     def _remember(self, entries: dict[str, str]) -> None:
+        self._known |= entries
         # A run that is read-only can still be exported.
-        with suppress(OSError), FileLock(self._path.with_suffix(".lock"), fallback_to_soft=False):
-            self._known = self._read() | entries
-            write_json(self._path, self._known)
+        with suppress(OSError):
+            self._records.store_uploads(entries)
+
+
+def list_earlier_deliveries(run: ExportingRun, map_key: str, listed: Iterable[Path | str]) -> list[str]:
+    """The paths and URLs of what a run has delivered of other maps, and is still there; except the `listed` ones."""
+    records = ExportRecords(run.root)
+    places = {one.resolve() if isinstance(one, Path) else one for one in listed}
+    found = [
+        str(target)
+        for target, record in records.read().items()
+        if record.renews and record.map_key != map_key and target not in places
+        if any(
+            run.digests.digest(file) in one.sha256 for file, one in record.files.items() if file.is_relative_to(target)
+        )
+    ]
+    uploads = records.read_uploads()
+    for url in (key.removesuffix(_MAP) for key, value in uploads.items() if key.endswith(_MAP) and value != map_key):
+        # The storage of an earlier workflow may be out of reach.
+        with suppress(FileNotFoundError, ImportError, EpiTransferError):
+            if not places & {url, url.rpartition("/")[0]} and f"{url} {digest_remote(url)}" in uploads:
+                found.append(url)
+    return found

@@ -4,6 +4,7 @@ import io
 import json
 import multiprocessing
 import os
+import shutil
 import signal
 from itertools import count
 
@@ -13,7 +14,7 @@ import pandas as pd
 import pytest
 import s3fs
 
-from tests.support.flights import copied, epitransfer
+from tests.support.flights import copied, epitransfer, tree
 from tests.support.renamed_runs import copy_as_flight
 from tests.support.season_cards import STAGES, map_season, read_rows, write_flight
 from tests.support.servers.minio import running_minio
@@ -82,6 +83,28 @@ def test_a_workflow_renews_its_own_uploads(storage, small_run, tmp_path):
     assert storage.cat("maps/a b/p.laz") == (run / "exports/p.laz").read_bytes()
     storage.pipe("maps/a b/p.laz", b"mine")
     assert (export(), storage.cat("maps/a b/p.laz")) == (2, b"mine")
+
+
+def test_a_copy_of_a_run_replaces_no_upload_and_earlier_ones_are_named(storage, small_run, tmp_path):
+    def export(run, folder, *more):
+        settings = "--set", f"export.folder={folder}", "--set", 'export.files=[{to="p.ply"}]'
+        return epitransfer("run", "--out", run, "--jobs", 1, *settings, *more)
+
+    run, other_map = copied(small_run, tmp_path / "run"), ("--set", "fuse.voxel_m=2")
+    assert export(run, "s3://maps/a").returncode == 0
+    uploaded = storage.cat("maps/a/p.ply")
+    trial = shutil.copytree(run, tmp_path / "trial")
+    refused = export(trial, "s3://maps/a", *other_map)
+    assert refused.returncode == 2
+    assert "--set export.folder=" in refused.stderr
+    assert tree(trial / "points") == tree(run / "points")
+
+    moved = run.rename(tmp_path / "moved")
+    assert "earlier map" not in export(moved, "s3://maps/b").stderr
+    assert storage.cat("maps/b/p.ply") == uploaded
+    done = export(moved, "s3://maps/b", *other_map)
+    assert "in [export] again: s3://maps/a/p.ply\n" in done.stderr
+    assert storage.cat("maps/a/p.ply") == uploaded != storage.cat("maps/b/p.ply")
 
 
 def _collect_until_killed(words, requests):

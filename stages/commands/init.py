@@ -25,7 +25,7 @@ from epitransfer.pipeline.inputs.readers.files import (
     is_url,
 )
 from epitransfer.stages.commands.folder_inputs import SECTION_OF_INPUT, SINGLE_INPUTS, find_flight_inputs, find_inputs
-from epitransfer.stages.commands.seasons.layout import read_first_workflow
+from epitransfer.stages.commands.seasons.layout import is_season, read_first_workflow
 from epitransfer.stages.engine.workflow import resolve_workflow
 
 _WORKFLOW, _MAKEFILE, _IGNORED = "flight.toml", "Makefile", ".gitignore"
@@ -52,8 +52,7 @@ def command(folder: Annotated[Path, typer.Argument(help="Folder with the files o
     A folder with `cards/` gets those of a season. A workflow stays as it is; the lines for inputs that it does
     not name are printed.
     """
-    is_season = (folder / "cards").is_dir()
-    if is_season:
+    if is_season(folder):
         _write_if_missing(folder / "season.toml", read_first_workflow())
         _write_if_missing(
             folder / _MAKEFILE, (resources.files("epitransfer.workflows") / "season.mk").read_text("utf-8")
@@ -67,7 +66,7 @@ def command(folder: Annotated[Path, typer.Argument(help="Folder with the files o
         else:
             _write_if_missing(workflow, "\n".join(_compose_workflow(_find_inputs(folder))) + "\n")
         _write_if_missing(folder / _MAKEFILE, (resources.files(__package__) / "flight.mk").read_text("utf-8"))
-    results = _RESULTS_OF_SEASON if is_season else _RESULTS_OF_FLIGHT
+    results = _RESULTS_OF_SEASON if is_season(folder) else _RESULTS_OF_FLIGHT
     _write_if_missing(folder / _IGNORED, "\n".join(["# What `make` writes.", *results, ""]))
     typer.echo(f"Next: make -C {quote(folder)}")
 

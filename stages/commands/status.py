@@ -2,43 +2,40 @@
 
 from __future__ import annotations
 
-import json
 from collections import defaultdict
+from dataclasses import asdict, astuple
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
-from epitransfer.pipeline.core.errors import OutOfDateError, UsageError, quote
-from epitransfer.pipeline.core.progress import list_first, say
-from epitransfer.pipeline.core.terminal import is_brief, show
+from epitransfer.pipeline.core.errors import OutOfDateError, UnusableMapError, UsageError, quote
+from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.core.terminal import align_columns, is_brief, show
 from epitransfer.pipeline.core.versions import installed_versions, list_used_libraries
 from epitransfer.pipeline.products.exports.records import ExportRecords
 from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
 from epitransfer.pipeline.quality.acceptance import Acceptance, acceptance_fields
 from epitransfer.pipeline.quality.assessment import assess
 from epitransfer.pipeline.quality.verdict import gap_fields, result_fields
-from epitransfer.stages.commands.export import list_due_exports
 from epitransfer.stages.commands.json_output import format_json
+from epitransfer.stages.commands.run_check import StatusRow, check_run, list_status_rows
 from epitransfer.stages.commands.run_table import compare_runs, format_runs
+from epitransfer.stages.commands.seasons.layout import Season, SeasonOptions, is_season
 from epitransfer.stages.commands.summary import suggest_next, summarize_run
-from epitransfer.stages.engine.changes import Cause, list_changes
 from epitransfer.stages.engine.config import Configuration
-from epitransfer.stages.engine.delivery import find_acceptance, judge_delivery
+from epitransfer.stages.engine.delivery import find_acceptance
 from epitransfer.stages.engine.migrations.wrong_results import describe_wrong_results, find_release, list_wrong_results
 from epitransfer.stages.engine.registry import STAGES
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.workflow import (
-    find_failures,
-    note_unused,
-    resolve_workflow,
-    stage_states,
-    stored_configuration,
-)
+from epitransfer.stages.engine.workflow import note_unused, resolve_workflow, stored_configuration
 
 
 def command(
-    run: Annotated[list[Path], typer.Argument(metavar="RUN...", help="Run folder; several are shown side by side.")],
+    run: Annotated[
+        list[Path],
+        typer.Argument(metavar="RUN...", help="Run folder, or that of a season; several runs are shown side by side."),
+    ],
     as_json: Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")] = False,
     check: Annotated[
         bool,
@@ -60,56 +57,53 @@ def command(
         compared = compare_runs(run)
         typer.echo(format_json({"runs": compared}) if as_json else "\n".join(format_runs(compared)))
         return
+    if is_season(run[0]):
+        if workflow or libraries:
+            raise UsageError("E-RUN-20", "--workflow and --libraries take one run", found="a season")
+        _print_season(run[0], check=check, as_json=as_json)
+        return
     folder = RunFolder(run[0])
     configuration = resolve_workflow(workflow) if workflow else stored_configuration(folder)
     if libraries:
         for name, version in list_used_libraries(folder.manifest).items():
             typer.echo(f"# {name} {version}" if name in ("python", "epitransfer") else f"{name}=={version}")
         return
-    rows = {
-        name: _row(state.status, state.reason, (folder.stage_record(name) or {}).get("summary", ""))
-        for name, state in stage_states(folder, configuration).items()
-        if name in configuration.sections or not check
-    }
-    if workflow and folder.manifest and json.loads(json.dumps(configuration.overrides, default=str)) != folder.workflow:
-        rows["workflow"] = _row("stale", f"the run has other settings than {workflow}")
-    elif edits := list_changes(folder, configuration, (), {Cause.WORKFLOW_FILE}):
-        rows["workflow"] = _row("stale", f"changed: {list_first([change.name for change in edits])}")
     if check:
-        _check(folder, configuration, rows, as_json=as_json)
+        _check(folder, configuration, as_json=as_json)
     else:
+        rows = list_status_rows(folder, configuration)
         _print_status(folder, configuration, rows, find_acceptance(folder, configuration), as_json=as_json)
 
 
-def _check(folder: RunFolder, configuration: Configuration, rows: dict[str, Any], *, as_json: bool) -> None:
-    clearance = judge_delivery(folder, configuration, must_be_fresh=False)
-    is_refused = clearance.acceptance is not None and not clearance.acceptance.is_accepted
-    if "export" in configuration.sections and not is_refused and _are_fresh(rows):
-        due = list_due_exports(folder, configuration)
-        rows["export"] = _row("stale" if due else "fresh", ", ".join(due))
-    _print_status(folder, configuration, rows, clearance.acceptance, as_json=as_json)
-    if not _are_fresh(rows):
+def _check(folder: RunFolder, configuration: Configuration, *, as_json: bool) -> None:
+    check = check_run(folder, configuration)
+    _print_status(folder, configuration, check.rows, check.acceptance, as_json=as_json)
+    if check.due:
         raise typer.Exit(OutOfDateError.exit_code)
-    records = {name: folder.stage_record(name) for name in rows.keys() & STAGES}
-    refusal = find_failures(records, configuration) or ("fuse" in records and clearance.refusal)
-    if refusal and not as_json:
-        show(_list_stages({"delivery": _row("failed", f"{refusal.message}: {refusal.found}")})[0])
-    if is_refused:
-        clearance.require()
+    if (refusal := check.refusal) and not as_json:
+        show(_list_stages({"delivery": StatusRow("failed", f"{refusal.message}: {refusal.found}")})[0])
+    if refusal and check.acceptance and not check.acceptance.is_accepted:
+        raise refusal
 
 
-def _are_fresh(rows: dict[str, Any]) -> bool:
-    return all(row["status"] == "fresh" for row in rows.values())
+def _print_season(root: Path, *, check: bool, as_json: bool) -> None:
+    from epitransfer.stages.commands.seasons.freshness import Freshness, list_card_states  # noqa: PLC0415 - slow
 
-
-def _row(status: str, because: str, summary: str = "") -> dict[str, str]:
-    return {"status": status, "because": because, "summary": summary}
+    cards = list_card_states(Season(root.absolute(), SeasonOptions()))
+    if as_json:
+        typer.echo(format_json({"season": str(root.absolute()), "flights": [*map(asdict, cards)]}))
+    else:
+        typer.echo("\n".join(align_columns([astuple(card) for card in cards])))
+    if check and any(card.status.is_due for card in cards):
+        raise typer.Exit(OutOfDateError.exit_code)
+    if check and any(card.status is Freshness.UNFIT for card in cards):
+        raise typer.Exit(UnusableMapError.exit_code)
 
 
 def _print_status(
     folder: RunFolder,
     configuration: Configuration,
-    rows: dict[str, Any],
+    rows: dict[str, StatusRow],
     acceptance: Acceptance | None,
     *,
     as_json: bool,
@@ -126,12 +120,13 @@ def _print_status(
         judged = {**result_fields(folder.judgement), "accuracy": answer, "gaps": gap_fields(folder.judgement)}
         judged["assessment"] = assess(folder.facts).to_json() if folder.judgement else None
         judged |= acceptance_fields(acceptance)
-        found = {"warnings": warnings, "run_again": _advise(folder), "missing_sources": missing, "stages": rows}
+        found = {"warnings": warnings, "run_again": _advise(folder), "missing_sources": missing}
+        found["stages"] = {name: asdict(row) for name, row in rows.items()}
         typer.echo(format_json({"run": str(folder.root), **written, **judged, **found, "other_libraries": others}))
         return
     if answer:
         sections = configuration.sections
-        is_done = all(row["status"] == "fresh" for name, row in rows.items() if name in (*sections, "workflow"))
+        is_done = all(row.status == "fresh" for name, row in rows.items() if name in (*sections, "workflow"))
         footer = suggest_next(folder, sections, has_exports="export" in sections) if is_done else []
         show(f"{summarize_run(folder, footer, acceptance)}\n")
     show("\n".join(_list_stages(rows)))
@@ -161,13 +156,13 @@ def _advise(folder: RunFolder) -> dict[str, Any]:
     }
 
 
-def _list_stages(rows: dict[str, Any]) -> list[str]:
+def _list_stages(rows: dict[str, StatusRow]) -> list[str]:
     """A line for each stage; in a terminal, one for all that are in the same state."""
     if not is_brief():
-        return [f"{name:<11} {row['status']:<9}{row['because'] or row['summary']}" for name, row in rows.items()]
+        return [f"{name:<11} {row.status:<9}{row.because or row.summary}" for name, row in rows.items()]
     stages = defaultdict(list)
     for name, row in rows.items():
-        stages[row["status"], row["because"]].append(name)
+        stages[row.status, row.because].append(name)
     return [f"{state:<9}{', '.join(names)}{why and ': '}{why}" for (state, why), names in stages.items()]
 
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import filterfalse
 from pathlib import Path
 from typing import Any
 
 from epitransfer.pipeline.core.errors import EpiTransferError
+from epitransfer.pipeline.core.files.digests import digest_bytes
 from epitransfer.pipeline.core.progress import list_first
-from epitransfer.pipeline.inputs.readers.files import find_images
+from epitransfer.pipeline.inputs.readers.files import as_list, find_images, find_reference_files, is_url
 from epitransfer.stages.commands.folder_inputs import SECTION_OF_INPUT, SOURCE_KEYS
 from epitransfer.stages.commands.seasons.cards import Card, list_card_folders
 from epitransfer.stages.commands.seasons.contested_rows import RowContest
@@ -46,6 +48,7 @@ class CardSettings:
         self._typed = load_workflow(season.workflow, CONFIG_MODELS)
         self._added = load_workflow(card.additions, CONFIG_MODELS, folder) if card.additions else {}
         self._own: dict[str, Any] = {}  # by key: its part of a shared input, or None if it has no part
+        self._contents: dict[str, object] = {}  # by key: what changes with the files of that part
         self._warnings: dict[str, list[str]] = {}  # by key
         self._photos = self._select_photos() if "photos" in inputs else None
         names = {*list_card_folders(season), *(run.name for run in season.runs.iterdir()), season.cards.name}
@@ -69,6 +72,8 @@ class CardSettings:
                 near, self._warnings[key] = select_tiles(key, given, datum, crs, self._flown)
                 if near is not None:
                     self._own[key] = near or None
+                tiles = find_reference_files([*filterfalse(is_url, as_list(self._own.get(key, given)))])
+                self._contents[key] = sorted((Path(tile).name, Path(tile).stat().st_size) for tile in tiles)
 
     def give_up_input(self, code: str) -> bool:
         """Does without the shared input that an error is about; returns False if there is none."""
@@ -83,6 +88,10 @@ class CardSettings:
         found, own = self._compose_found(), self._compose_own()
         overrides = self._season.overrides
         return [("command line", found), ("command line", self._added), *overrides, ("command line", own)]
+
+    def describe_choice(self) -> list[object]:
+        """Changes with what the flight is offered, also with those shared inputs that its run will do without."""
+        return [self.list_layers(), self._contents]
 
     def list_warnings(self) -> Iterator[str]:
         """Of what the flight does not use, or has to do without."""
@@ -113,11 +122,20 @@ class CardSettings:
                     self._own[key] = self._select_rows(key, SharedList.read(given))
 
     def _select_rows(self, key: str, shared: SharedList) -> str | None:
+        """The list itself if all its rows are the flight's; else a copy with only these, or None without any."""
         rows = shared.list_fitting_rows(self._flown)
         self._contests[key] = RowContest(self._season, self._card.name, key, rows, self._photos or ())
         contested, self._warnings[key] = self._contests[key].find_contested(shared.lies_near)
-        lines = {row.line for row in rows} - contested
-        return shared.keep_lines(lines, self._season.locate_inputs(self._card.name) / key)
+        if not (lines := {row.line for row in rows} - contested):
+            self._contents.pop(key, None)
+            return None
+        content = shared.keep_lines(lines)
+        self._contents[key] = digest_bytes(content)
+        if content == shared.data:
+            return shared.location
+        copy = self._season.locate_inputs(self._card.name) / key / Path(shared.location.partition("?")[0]).name
+        self._season.keep(copy, content)
+        return str(copy)
 
     def _find_value(self, key: str, *, of_card: bool = True) -> Any:
         """As the last layer gives it, without the files that were found on the card."""

@@ -15,7 +15,7 @@ from epitransfer.pipeline.core.progress import list_first, say
 from epitransfer.pipeline.core.versions import source_digest
 from epitransfer.pipeline.inputs.readers.files import IMAGE_SUFFIXES, as_list, find_files, is_url
 from epitransfer.pipeline.inputs.readers.folder_walk import EntryKind, is_hidden, walk_folder
-from epitransfer.stages.commands.folder_inputs import SOURCE_KEYS
+from epitransfer.stages.commands.folder_inputs import SOURCE_KEYS, find_card_inputs
 from epitransfer.stages.commands.seasons.layout import Season
 from epitransfer.stages.engine.config import load_workflow
 from epitransfer.stages.engine.registry import CONFIG_MODELS
@@ -66,6 +66,12 @@ class Card:
     def is_unchanged(self) -> bool:
         """Whether it is likely to be up to date. Only the run can tell."""
         return self.before.signature == self.signature
+
+    def find_inputs(self) -> tuple[dict[str, list[str]], list[str]]:
+        """The `inputs` and the `unused` of its outcome."""
+        if self.is_unchanged:
+            return self.before.inputs, self.before.unused
+        return find_card_inputs(self.folder) if self.folder else ({}, [])
 
 
 def list_names(season: Season) -> list[str]:

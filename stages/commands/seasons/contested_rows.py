@@ -9,7 +9,6 @@ from pathlib import Path
 
 from epitransfer.pipeline.core.errors import EpiTransferError
 from epitransfer.pipeline.core.files.layout import STATE_FOLDER
-from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.inputs.readers.files import IMAGE_SUFFIXES, ImageNames, find_files
 from epitransfer.pipeline.inputs.readers.text.control_points import GcpImagePoint
@@ -46,7 +45,7 @@ class RowContest:
     def leave_note(self, run: Path) -> None:
         """In the run of the card."""
         exposures = {_identify(row): photo.exposure for row, photo in self._photos.items()}
-        write_whole(run / self._note, json.dumps(exposures).encode())
+        self._season.keep(run / self._note, json.dumps(exposures).encode())
 
     def _contest_cards(
         self, lies_near: Callable[[GcpImagePoint, CardPhoto], bool]

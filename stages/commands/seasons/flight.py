@@ -13,11 +13,11 @@ from epitransfer.pipeline.core.errors import EmptyResultError, EpiTransferError,
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.workflow_hints import WORKFLOW_FILE
 from epitransfer.pipeline.products.report.web_list import SITE
-from epitransfer.stages.commands.folder_inputs import find_card_inputs
 from epitransfer.stages.commands.run import RunResult, run_workflow
 from epitransfer.stages.commands.seasons.card_settings import CardSettings
 from epitransfer.stages.commands.seasons.cards import Card, Outcome
 from epitransfer.stages.commands.seasons.earlier_flight import holds_other_flight, set_flight_aside
+from epitransfer.stages.commands.seasons.last_call import LastCall
 from epitransfer.stages.commands.seasons.layout import Season
 from epitransfer.stages.commands.sites import write_site
 from epitransfer.stages.commands.summary import log_reasons, summarize_run
@@ -47,9 +47,7 @@ def map_card(season: Season, card: Card, offered_jobs: Callable[[], int]) -> Out
 
 
 def _read_card(card: Card) -> Outcome:
-    if card.folder is None:
-        return Outcome(signature=card.signature)
-    inputs, unused = (card.before.inputs, card.before.unused) if card.is_unchanged else find_card_inputs(card.folder)
+    inputs, unused = card.find_inputs()
     for key, names in inputs.items():
         say(f"{key}: {', '.join(names)}")
     for note in unused:
@@ -61,7 +59,7 @@ def _map_with_settings(season: Season, card: Card, found: Outcome, offered_jobs:
     run = partial(_run_workflow, season, card, offered_jobs)
     if card.folder is None:
         _keep_other_flight(season, card, season.overrides)
-        return replace(found, has_map=_show_result(season, card, run(season.overrides)))
+        return replace(found, has_map=_finish(season, card, season.overrides, run(season.overrides)))
     settings = CardSettings(season, card, card.folder, found.inputs)
     _keep_other_flight(season, card, settings.list_layers())
     settings.select_control_rows()
@@ -70,12 +68,14 @@ def _map_with_settings(season: Season, card: Card, found: Outcome, offered_jobs:
         if not (card.is_unchanged and folder.output_path("frames").exists()):
             run(settings.list_layers(), only_ingest=True)
         settings.place(folder)
+    choice = settings.describe_choice()
     while True:
         warnings = list(settings.list_warnings())
         for text in warnings:
             say(f"warning: {text}")
         try:
-            return replace(found, has_map=_show_result(season, card, run(settings.list_layers())), warnings=warnings)
+            has_map = _finish(season, card, choice, run(settings.list_layers()))
+            return replace(found, has_map=has_map, warnings=warnings)
         except EpiTransferError as error:
             # Tiles may lie beside a map and not under it. Only the stages can tell.
             if not settings.give_up_input(error.code):
@@ -104,8 +104,9 @@ def _run_workflow(
     )  # fmt: skip
 
 
-def _show_result(season: Season, card: Card, result: RunResult) -> bool:
+def _finish(season: Season, card: Card, choice: object, result: RunResult) -> bool:
     """Whether the workflow has led to a map that may be delivered; raises its refusal."""
+    LastCall.save(season, card, choice)
     folder = RunFolder(season.runs / card.name)
     clearance = result.clearance
     for export in result.exports:

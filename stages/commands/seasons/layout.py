@@ -10,7 +10,7 @@ from importlib import resources
 from pathlib import Path
 
 from epitransfer.pipeline.core.errors import EpiTransferError
-from epitransfer.pipeline.core.files.layout import PRODUCTS
+from epitransfer.pipeline.core.files.layout import MANIFEST, PRODUCTS
 from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.core.progress import say
 from epitransfer.stages.engine.config import WHOLE_SECTION, Sections, load_workflow
@@ -42,6 +42,7 @@ class Season:
 
     root: Path  # absolute
     options: SeasonOptions
+    is_read_only: bool = False
 
     @property
     def cards(self) -> Path:
@@ -107,8 +108,8 @@ class Season:
         return location.removeprefix(f"{self.root}{os.sep}")
 
     def keep(self, file: Path, content: bytes) -> None:
-        """Writes a file of its state, unless that has this content."""
-        if not (file.is_file() and file.read_bytes() == content):
+        """Writes a file of its state, unless that has this content, or the season is only read."""
+        if not self.is_read_only and not (file.is_file() and file.read_bytes() == content):
             file.parent.mkdir(parents=True, exist_ok=True)
             write_whole(file, content)
 
@@ -117,6 +118,11 @@ class Season:
         if not os.path.lexists(self.workflow):
             write_whole(self.workflow, read_first_workflow().encode())
             say(f"wrote {self.workflow}; change it to choose the deliverables")
+
+
+def is_season(folder: Path) -> bool:
+    """Whether a folder is that of a season, and not that of a run."""
+    return (folder / "cards").is_dir() and not (folder / MANIFEST).exists()
 
 
 def read_first_workflow() -> str:

@@ -13,7 +13,6 @@ from pyproj import CRS, Geod
 from epitransfer.pipeline.core.errors import EpiTransferError
 from epitransfer.pipeline.core.files.tables import read_table
 from epitransfer.pipeline.core.files.text_encodings import decode_text
-from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.core.flight import numpy_columns
 from epitransfer.pipeline.core.geodesy.enu import is_engineering
 from epitransfer.pipeline.core.geodesy.local_grids import make_transformer
@@ -143,16 +142,10 @@ class SharedList:
         distances_m = _EARTH.inv(*point_deg.T, *places_deg.T)[2]
         return bool(np.min(distances_m) < _REACH_M)
 
-    def keep_lines(self, kept: set[int], folder: Path) -> str | None:
-        """The list itself if all its rows are kept; else a copy in a folder with only these, or None without any."""
-        dropped = {row.line for row in self.listed.image_points} - kept
-        if not (kept and dropped):
-            return self.location if kept else None
+    def keep_lines(self, kept: set[int]) -> bytes:
+        """Its content without the other rows."""
+        if not (dropped := {row.line for row in self.listed.image_points} - kept):
+            return self.data
         # The others keep their numbers, which messages name.
         numbered = enumerate(decode_text(self.data).split("\n"), 1)
-        content = "\n".join("" if number in dropped else line for number, line in numbered).encode()
-        copy = folder / Path(self.location.partition("?")[0]).name
-        if not (copy.is_file() and copy.read_bytes() == content):
-            folder.mkdir(parents=True, exist_ok=True)
-            write_whole(copy, content)
-        return str(copy)
+        return "\n".join("" if number in dropped else line for number, line in numbered).encode()

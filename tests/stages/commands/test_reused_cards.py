@@ -24,7 +24,6 @@ from tests.support.season_cards import (
     kill_during_a_call,
     list_control_rows,
     list_held,
-    map_season,
     on_linux,
     read_rows,
     write_flight,
@@ -34,41 +33,96 @@ pytestmark = pytest.mark.slow
 WORKFLOW = STAGES + '[export]\nfiles = [{ to = "points.parquet" }]\n'
 
 
+def call_season(folder, *more):
+    return epitransfer("season", folder, "--no-sites", "--jobs", 2, *more)
+
+
 def succeed(folder, *more):
-    done = map_season(folder, *more)
+    done = call_season(folder, *more)
     assert done.returncode == 0, done.stderr
     return " ".join(done.stderr.split())
 
 
 class Pilot:
-    """Flies a strip of six photos in two halves. Each flight is of another month."""
+    """Flies a strip of six photos in two halves. Each flight is of another month.
 
-    def __init__(self, cards, photos, rng):
-        self.cards, self.photos, self.rng = cards, photos, rng
+    The photos of the card `url` lie outside the season, and a workflow names them by a URL.
+    """
+
+    def __init__(self, season, photos):
+        self.season, self.photos = season, photos
         self.months = count(1)
         self.month_of_card = {}
+        self.folders = {"sd": season / "cards/sd", "url": season.with_name("inbox")}
+        for card in self.folders:
+            self.fly(card)
+        self.write_workflows(WORKFLOW)
+
+    def write_workflows(self, text):
+        (self.season / "season.toml").write_text(text)
+        source = f'[ingest]\nphotos = "{self.folders["url"].as_uri()}"'
+        (self.season / "cards/url.toml").write_text(text.replace("[ingest]", source))
 
     def fly(self, card):
         month = self.month_of_card[card] = next(self.months)
-        write_flight(self.cards / card / f"{month}MEDIA", self.photos, month=month, count=3)
+        write_flight(self.folders[card] / f"{month}MEDIA", self.photos, month=month, count=3)
 
     def reuse_folder(self, card):
-        shutil.rmtree(self.cards / card)
+        shutil.rmtree(self.folders[card])
         self.fly(card)
 
-    def leave_unformatted(self, card):
-        self.fly(card)
+    def reuse_url(self, _):
+        self.reuse_folder("url")
+
+    def leave_unformatted(self, _):
+        """A whole workflow would take the photos of both flights."""
+        self.fly("sd")
 
     def finish_next_day(self, card):
         month = self.month_of_card[card]
-        write_flight(self.cards / card / f"{month}MEDIA", self.photos, month=month, day=2, count=3, first=3)
+        write_flight(self.folders[card] / f"{month}MEDIA", self.photos, month=month, day=2, count=3, first=3)
 
     def empty_folder_first(self, card):
         """The season is called before the next flight is copied."""
-        shutil.rmtree(self.cards / card)
-        (self.cards / card).mkdir()
-        map_season(self.cards.parent)
+        shutil.rmtree(self.folders[card])
+        self.folders[card].mkdir()
+        call_season(self.season)
         self.fly(card)
+
+    def edit_workflows(self, _):
+        """They ask for another file, and for points of the same bytes."""
+        self.write_workflows(WORKFLOW.replace("}]", '}, { to = "points.csv" }]'))
+
+
+class Colleague:
+    """Tidies up, and tries things on copies. None of this may touch a delivery of the season."""
+
+    def __init__(self, season, photos, rng):
+        self.season, self.photos, self.rng = season, photos, rng
+
+    def clean(self):
+        assert epitransfer("clean", self.season).returncode == 2
+        assert epitransfer("clean", self.season, "--intermediate").returncode == 0
+
+    def copy_run(self):
+        run = self.rng.choice(sorted(self.season.glob("runs/[!.]*")))
+        trial = shutil.copytree(run, self.rng.choice([self.season.parent, self.season, run.parent]) / "trial")
+        if self.rng.random() < 0.7:
+            # Without its card, a run refuses this.
+            epitransfer("run", "--out", trial, "--set", "fuse.voxel_m=3", "--jobs", 1)
+        assert epitransfer("clean", trial).returncode == 0
+
+    def copy_season(self):
+        copy = shutil.copytree(self.season, self.season.with_name("copy"))
+        if self.rng.random() < 0.5:
+            shutil.rmtree(copy / "deliveries")
+        if self.rng.random() < 0.5:
+            epitransfer("run", "--out", copy / "runs/sd", "--set", "fuse.voxel_m=3", "--jobs", 1)
+        shutil.rmtree(copy / "cards/sd")
+        write_flight(copy / "cards/sd", self.photos, month=12, count=3)
+        succeed(copy)
+        for run in copy.glob("runs/[!.]*"):
+            assert epitransfer("clean", run).returncode == 0
 
 
 def read_deliveries(season):
@@ -82,45 +136,66 @@ def read_deliveries(season):
     return found
 
 
+def read_results(season):
+    return [tree(folder) for folder in sorted([season / "deliveries", *season.glob("dataset*")])]
+
+
 @on_linux
 @pytest.mark.parametrize("seed", range(3))
 def test_every_flight_keeps_its_files_or_those_of_its_completed_self(small_flight, tmp_path, seed):
     rng = random.Random(seed)  # noqa: S311 - no secret
     season = tmp_path / "season"
-    pilot = Pilot(season / "cards", small_flight / "photos", rng)
-    cards = ["sd1", "sd2"]
-    for card in cards:
-        pilot.fly(card)
-    (season / "season.toml").write_text(WORKFLOW)
+    pilot = Pilot(season, small_flight / "photos")
+    colleague = Colleague(season, small_flight / "photos", rng)
     succeed(season)
     delivered = read_deliveries(season)
 
-    steps = [pilot.reuse_folder, pilot.leave_unformatted, pilot.empty_folder_first, *[pilot.finish_next_day] * 2]
-    for number, step in enumerate(rng.sample(steps, len(steps)), 1):
-        step(rng.choice(cards))
-        if number < len(steps) and rng.random() < 0.25:
+    steps = [pilot.reuse_folder, pilot.reuse_url, pilot.leave_unformatted, pilot.empty_folder_first]
+    steps += [pilot.finish_next_day, pilot.edit_workflows]
+    visits = rng.sample([colleague.clean, colleague.copy_run, colleague.copy_season, None, None, None], len(steps))
+    for step, visit in zip(rng.sample(steps, len(steps)), visits, strict=True):
+        step(rng.choice([*pilot.folders]))
+        assert epitransfer("status", season, "--check").returncode == 9
+        if not visit and rng.random() < 0.4:
             continue
-        if rng.random() < 0.3:
+        if rng.random() < 0.15:
             kill_during_a_call(season, rng.choice(["command", "flight"]), rng)
-        succeed(season)
-        before, delivered = delivered, read_deliveries(season)
-        for month, (_, photos, content) in before.items():
-            _, photos_now, content_now = delivered[month]
-            assert content_now == content or photos_now > photos
-        ids = sorted(flight_id for flight_id, *_ in delivered.values())
-        assert sorted(row["flight_id"] for row in list_held(season)) == ids
-        rows = read_rows(season)
-        assert sorted(row["flight_id"] for row in rows.values()) == ids
-        assert "card is gone" not in {row["deliverables"] for row in rows.values()}
-        assert all((season / "runs" / name / "points").is_dir() for name in rows)
+        delivered = map_without_loss(season, delivered)
+        if visit:
+            results = read_results(season)
+            visit()
+            assert read_results(season) == results
+        done = epitransfer("status", season, "--check")
+        assert done.returncode == 0, done.stdout
+    map_without_loss(season, delivered)
 
     fresh = tmp_path / "fresh"
     shutil.copytree(season / "cards", fresh / "cards")
     shutil.copy(season / "season.toml", fresh)
     succeed(fresh)
-    for card in cards:
+    for card in pilot.folders:
         assert read_rows(season)[card] == read_rows(fresh)[card]
         assert tree(season / "deliveries" / card) == tree(fresh / "deliveries" / card)
+
+
+def map_without_loss(season, before):
+    """Returns the deliveries."""
+    succeed(season)
+    delivered = read_deliveries(season)
+    for month, (_, photos, content) in before.items():
+        _, photos_now, content_now = delivered[month]
+        assert content_now == content or photos_now > photos
+    ids = sorted(flight_id for flight_id, *_ in delivered.values())
+    assert sorted(row["flight_id"] for row in list_held(season)) == ids
+    rows = read_rows(season)
+    assert sorted(row["flight_id"] for row in rows.values()) == ids
+    assert "card is gone" not in {row["deliverables"] for row in rows.values()}
+    for name in rows:
+        again = season.with_name("again.parquet")
+        done = epitransfer("export", season / "runs" / name, "--to", again, "--overwrite", "--jobs", 1)
+        assert done.returncode == 0, done.stderr
+        assert again.read_bytes() == (season / "deliveries" / name / "points.parquet").read_bytes()
+    return delivered
 
 
 @pytest.fixture
@@ -163,7 +238,7 @@ def test_a_kill_between_the_moves_and_a_successor_that_fails_cost_nothing(may, s
 
     with suppress(KeyboardInterrupt), mock.patch.object(earlier_flight, "move", move_only_deliveries):
         earlier_flight.set_flight_aside(Season(tmp_path, SeasonOptions()), "sd")
-    assert map_season(tmp_path, "--set", "accept.within_m=1e-4").returncode == 8
+    assert call_season(tmp_path, "--set", "accept.within_m=1e-4").returncode == 8
     assert tree(tmp_path / "deliveries" / may) == before
     rows = read_rows(tmp_path)
     assert (rows[may]["dataset"], rows["sd"]["dataset"]) == ("dataset", "")
@@ -177,7 +252,7 @@ def test_a_given_id_does_not_pass_to_the_next_flight(small_flight, tmp_path):
     succeed(tmp_path)
     held = list_held(tmp_path)
     write_flight(tmp_path / "cards/sd", small_flight / "photos", month=6, count=3)
-    assert map_season(tmp_path).returncode == 8
+    assert call_season(tmp_path).returncode == 8
     assert list_held(tmp_path) == held
     assert "give this flight its own" in read_rows(tmp_path)["sd"]["problem"]
     (tmp_path / "cards/sd.toml").unlink()

@@ -17,7 +17,7 @@ import pyarrow as pa
 from pydantic import ValidationError
 from pyproj import CRS
 
-from epitransfer.pipeline.core.errors import EpiTransferError, InputError, UsageError
+from epitransfer.pipeline.core.errors import EpiTransferError, InputError, UsageError, quote
 from epitransfer.pipeline.core.export_settings import ExportFile, parse_base
 from epitransfer.pipeline.core.files.storage import refuse_url
 from epitransfer.pipeline.core.files.tables import read_table
@@ -39,9 +39,9 @@ from epitransfer.stages.commands.marks import find_marks
 from epitransfer.stages.commands.run import named_inputs, run_workflow
 from epitransfer.stages.commands.run_volumes import measure_run
 from epitransfer.stages.engine.config import Sections, absolute_paths
-from epitransfer.stages.engine.delivery import find_acceptance, judge_map
+from epitransfer.stages.engine.delivery import find_acceptance, judge_delivery, judge_map
 from epitransfer.stages.engine.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
-from epitransfer.stages.engine.results import open_points
+from epitransfer.stages.engine.results import check_together, check_unchanged, open_points
 from epitransfer.stages.engine.run_folder import RunFolder
 from epitransfer.stages.engine.workflow import describe_staleness, stage_states, stored_configuration, stored_sections
 
@@ -147,7 +147,11 @@ def open_run(folder: Location) -> Run:
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """A run folder. Every call reads what is there now; a result that is out of date gives a `StaleResultWarning`."""
+    """A run folder. Every call reads what is there now.
+
+    What gives points, depths or a measure refuses a map that is unfit or out of date, unless `strict` is false.
+    A result that is given although it is out of date comes with a `StaleResultWarning`.
+    """
 
     folder: Path
 
@@ -208,6 +212,7 @@ class Run:
         *,
         dense: bool = False,
         max_sigma: float | None = None,
+        strict: bool = True,
     ) -> pa.Table:
         """The sparse or the dense points; possibly none.
 
@@ -226,7 +231,7 @@ class Run:
                 table = table.filter(table["quality"].to_numpy() <= max_quality)
             return table if max_sigma is None else table.filter(has_sigma(max_sigma, table))
 
-        with self._reading("dense" if dense else "fuse", "points"):
+        with self._delivering("dense" if dense else "fuse", "points", strict=strict):
             points = open_points(self.folder, dense=dense, alone=True)
             tables = [*map(select, points.within(bbox))] or [POINTS.empty_table()]
             return mark_geometry(pa.concat_tables(tables), points.crs)
@@ -238,29 +243,36 @@ class Run:
         if name not in writers:
             raise UsageError("E-SCHEMA-01", f"unknown table {name}", expected=", ".join(writers))
         if name == POINTS.name:
-            return self.points()
+            return self.points(strict=False)
         with self._reading(writers[name], name) as folder:
+            if name in folder.cleaned:
+                raise InputError(
+                    "E-TABLE-01", f"the table {name} was deleted to save space", where=str(self.folder),
+                    hint=f"write it again: epitransfer {writers[name]} {quote(self.folder)}",
+                )  # fmt: skip
             path = folder.output_path(name)
             return read_scores(path) if name == SCORES.name and path.is_dir() else read_table(path, name)
 
-    def sparse_depths(self, frame_id: str) -> tuple[Floats, Floats, Floats]:
+    def sparse_depths(self, frame_id: str, *, strict: bool = True) -> tuple[Floats, Floats, Floats]:
         """Pixels (n, 2), depths (n,) and sigmas (n,) in metres, of all points that were measured in a photo."""
         from epitransfer.pipeline.products.exports.sparse_depths import read_sparse_depths  # noqa: PLC0415 - slow to import
 
-        with self._reading("fuse", "observations"):
+        with self._delivering("fuse", "observations", strict=strict) as folder:
+            check_unchanged(folder, "observations")
             return read_sparse_depths(self.folder, frame_id)
 
-    def depth_map(self, frame_id: str) -> tuple[Singles, Singles]:
+    def depth_map(self, frame_id: str, *, strict: bool = True) -> tuple[Singles, Singles]:
         """Depth and sigma (rows, columns) in metres, of the photo as given but resized; NaN where unknown."""
         from epitransfer.pipeline.depth.depth_files import depth_map_path, read_depth_map  # noqa: PLC0415 - slow to import
 
-        with self._reading("dense", "depth maps") as folder:
+        with self._delivering("dense", "depth maps", strict=strict) as folder:
             path = depth_map_path(folder.output_path("dense") / "depth", frame_id)
             if not path.is_file():
                 raise InputError(
                     "E-API-02", f"{frame_id} has no depth map", where=str(path),
                     expected="the frame_id of a mapped photo, in a run with dense=True",
                 )  # fmt: skip
+            check_unchanged(folder, "dense", only=path)
             return read_depth_map(path)
 
     def export(
@@ -294,11 +306,10 @@ class Run:
         _warn_of_verdict(done.verdict)
         return done.path
 
-    def volumes(self, area: Location, base: Location | float | None = None) -> list[Volume]:
+    def volumes(self, area: Location, base: Location | float | None = None, *, strict: bool = True) -> list[Volume]:
         """The volume in each polygon of a file; `base` as in `epitransfer volume`. Doubtful ones give a warning."""
-        with self._reading("fuse", "points") as folder:
+        with self._delivering("fuse", "points", strict=strict):
             found = measure_run(self.folder, _path(area), parse_base(_plain(base)))
-        _warn_of_verdict(judge_map(folder))
         for outline in found.skipped:
             warnings.warn(f"no volume for {outline.name}: {outline.problem}", stacklevel=2)
         for one in (one for one in found.areas if one.warning):
@@ -333,11 +344,25 @@ class Run:
     @contextmanager
     def _reading(self, stage: str, what: str) -> Iterator[RunFolder]:
         with _quietly():
-            folder = RunFolder(self.folder, shows_unused=stage in OPTIONAL_STAGES)
-            stored_sections(folder)
-            if text := describe_staleness(folder, stage, what):
-                warnings.warn(text, StaleResultWarning, stacklevel=4)
+            yield self._open(stage, what)
+
+    @contextmanager
+    def _delivering(self, stage: str, what: str, *, strict: bool) -> Iterator[RunFolder]:
+        """Reads behind the door."""
+        with _quietly():
+            judgement = judge_delivery(RunFolder(self.folder), strict=strict).require()
+            folder = self._open(stage, what)
+            if strict:
+                check_together(folder, stage)
             yield folder
+        _warn_of_verdict(judgement, stacklevel=5)
+
+    def _open(self, stage: str, what: str) -> RunFolder:
+        folder = RunFolder(self.folder, shows_unused=stage in OPTIONAL_STAGES)
+        stored_sections(folder)
+        if text := describe_staleness(folder, stage, what):
+            warnings.warn(text, StaleResultWarning, stacklevel=5)
+        return folder
 
 
 @contextmanager
@@ -354,9 +379,9 @@ def _quietly() -> Iterator[None]:
         raise
 
 
-def _warn_of_verdict(judgement: Judgement | None) -> None:
+def _warn_of_verdict(judgement: Judgement | None, stacklevel: int = 3) -> None:
     if judgement and judgement.needs_warning:
-        warnings.warn(judgement.describe(), VerdictWarning, stacklevel=3)
+        warnings.warn(judgement.describe(), VerdictWarning, stacklevel=stacklevel)
 
 
 def _listener(*, progress: bool) -> Callable[[str], None]:

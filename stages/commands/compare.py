@@ -68,7 +68,7 @@ def write_comparison(
         write_changes,
     )
     from epitransfer.pipeline.products.measuring.flight_agreement import describe_limits, judge_agreement, stated_errors  # noqa: PLC0415
-    from epitransfer.pipeline.products.report.change_report import render_change_report  # noqa: PLC0415
+    from epitransfer.pipeline.products.report.change_report import name_runs, render_change_report  # noqa: PLC0415
     from epitransfer.stages.commands.compare_site import write_site  # noqa: PLC0415
 
     runs = RunFolder(before), RunFolder(after)
@@ -102,11 +102,12 @@ def write_comparison(
     )
     judgement = judge_agreement(changes, stated, of_both)
     notes = describe_limits(changes, is_dense=dense)
+    first_name, second_name = name_runs(before.resolve(), after.resolve())
     found = {
         **result_fields(judgement),
         "summary": summary,
-        "before": str(before.absolute()),
-        "after": str(after.absolute()),
+        "before": first_name,
+        "after": second_name,
         "points": "dense" if dense else "sparse",
         # The first map is the reference of the second, and has all that stands on the ground.
         "reference_kind": HeightModel.SURFACE.value,

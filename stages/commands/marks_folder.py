@@ -38,7 +38,7 @@ from epitransfer.stages.engine.delivery import judge_map
 from epitransfer.stages.engine.missing_sources import check_photos
 from epitransfer.stages.engine.results import open_points
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.workflow import stored_configuration, warn_if_stale
+from epitransfer.stages.engine.workflow import describe_staleness, stored_configuration
 
 _GROUND_POINTS = 2_000_000
 
@@ -98,7 +98,8 @@ def _parse_crs(text: str) -> CRS:
 def _load_map(run: Path) -> tuple[PosedMap, dict[str, str]]:
     """The map, and the shortest unique name of each photo by frame_id."""
     points, folder = open_points(run), RunFolder(run)
-    warn_if_stale(folder, is_dense=False)
+    if stale := describe_staleness(folder, "fuse", "points"):
+        say(f"warning: {stale}")
     facts = folder.facts
     placement = facts.ingest.placement
     if facts.ingest.world == LOCAL_WORLD and (placement is None or placement.by is PlacedBy.POSITIONS):

@@ -16,9 +16,8 @@ from epitransfer.stages.commands.export_requests import check_request
 from epitransfer.stages.commands.json_output import format_json
 from epitransfer.stages.commands.options import Strict
 from epitransfer.stages.commands.run_volumes import RunVolumes, measure_run, warn_of_outlines
-from epitransfer.stages.engine.delivery import judge_map
+from epitransfer.stages.engine.delivery import judge_delivery
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.workflow import warn_if_stale
 
 
 def command(
@@ -49,10 +48,9 @@ def command(
     Draw each outline on the ground beside the pile. Cut lies above the base, and fill below it. Net is cut minus fill.
     """
     if to is None:
+        judgement = judge_delivery(RunFolder(run), strict=strict).require()
         found = measure_run(run, area, parse_base(base))
-        warn_if_stale(RunFolder(run), is_dense=found.points == "dense")
         warn_of_outlines(found)
-        judgement = judge_map(RunFolder(run))
     else:
         from epitransfer.stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow; `--help` does not need it
 

@@ -34,21 +34,23 @@ def open_result(run: Path, stage: str, what: str, tables: Collection[str] = ()) 
     Raises an error if they do not belong together. `what`, such as "poses", names them in a note.
     """
     folder = RunFolder(run)
-    _check_together(folder, stage)
+    check_together(folder, stage)
     check_unchanged(folder, *tables)
     note_earlier_version(folder, stage, what)
     return folder
 
 
-def check_unchanged(folder: RunFolder, *tables: str) -> None:
-    """Raises an InputError if the rows of a table are not those that its stage wrote. It may be gone as a whole."""
+def check_unchanged(folder: RunFolder, *tables: str, only: Path | None = None) -> None:
+    """Raises an InputError if the rows of a table, or `only` this file of it, are not those that its stage wrote.
+
+    A table may be gone as a whole.
+    """
     for stage, record in folder.manifest.get("stages", {}).items():
         for name in (name for name in tables if name in record["outputs"] and folder.output_path(name).exists()):
             path, entry = folder.output_path(name), folder.with_files(name, record["outputs"][name])
             if path.is_dir():
-                entry = {
-                    "files": {file: sha for file, sha in entry.get("files", {}).items() if file.endswith(".parquet")}
-                }
+                ending = only.relative_to(path).as_posix() if only else ".parquet"
+                entry = {"files": {file: sha for file, sha in entry.get("files", {}).items() if file.endswith(ending)}}
             if changed := folder.changed_file(name, entry):
                 raise damaged_table_error(folder, stage, name, changed)
 
@@ -70,7 +72,8 @@ def check_same_results(folder: RunFolder) -> None:
         )  # fmt: skip
 
 
-def _check_together(folder: RunFolder, stage: str) -> None:
+def check_together(folder: RunFolder, stage: str) -> None:
+    """Raises an error if the results of a stage do not fit those that it has read."""
     for name in (name for name in folder.uncommitted_stages if name in MAP_STAGES):
         raise OutOfDateError(
             "E-RUN-18", f"{name} has not finished replacing its results", where=str(folder.root),
@@ -96,7 +99,7 @@ def open_points(
         )  # fmt: skip
     folder = RunFolder(run, shows_unused=bool(dense))
     if not alone:
-        _check_together(folder, "dense" if dense else "fuse")
+        check_together(folder, "dense" if dense else "fuse")
     if dense is None:
         dense = has_dense_points(run)
         if dense:

@@ -23,10 +23,11 @@ from epitransfer.pipeline.core.errors import (
 from epitransfer.pipeline.core.export_settings import TemperatureConfig
 from epitransfer.pipeline.core.files.digests import digest_json
 from epitransfer.pipeline.core.files.layout import PRODUCTS
-from epitransfer.pipeline.core.progress import say
+from epitransfer.pipeline.core.progress import list_first, say
 from epitransfer.pipeline.core.stop import RunStop
 from epitransfer.pipeline.core.workers.executors import import_quickly
 from epitransfer.pipeline.ingest.settings import IngestConfig
+from epitransfer.stages.engine.changes import Cause, list_changes
 from epitransfer.stages.engine.config import (
     WHOLE_SECTION,
     Configuration,
@@ -201,13 +202,6 @@ def note_earlier_version(folder: RunFolder, stage: str, table: str) -> None:
             say(f"warning: {text}")
 
 
-def warn_if_stale(folder: RunFolder, *, is_dense: bool) -> None:
-    """For a command that only reads the points; one that delivers them asks `judge_delivery`."""
-    stage, table = ("dense", "dense points") if is_dense else ("fuse", "points")
-    if folder.workflow and (stale := describe_staleness(folder, stage, table)):
-        say(f"warning: {stale}")
-
-
 def describe_staleness(folder: RunFolder, stage: str, table: str) -> str:
     """Why a result no longer fits its inputs and settings. Empty if it fits, or this version did not make it."""
     record = folder.stage_record(stage)
@@ -219,9 +213,14 @@ def describe_staleness(folder: RunFolder, stage: str, table: str) -> str:
         configuration = _add_stage(configuration, stage, record)
         update = f"epitransfer {stage} {quote(folder.root)}"
     state = _configured_states(folder, configuration, stage)[stage]
-    if state.status == "fresh":
-        return ""
-    return f"the {table} are out of date ({state.reason}); update them: {update}"
+    reason = state.reason or describe_edits(folder, configuration)
+    return reason and f"the {table} are out of date ({reason}); update them: {update}"
+
+
+def describe_edits(folder: RunFolder, configuration: Configuration) -> str:
+    """What the workflow file of a run has, and its stored settings lack; empty if they agree."""
+    edits = list_changes(folder, configuration, (), {Cause.WORKFLOW_FILE})
+    return f"changed: {list_first([edit.name for edit in edits])}" if edits else ""
 
 
 def select_stages(configuration: Configuration, first: str | None, last: str | None) -> list[str]:
@@ -389,10 +388,12 @@ def _list_remade_stages(
         return set()
     states = _configured_states(folder, configuration, needs_sources=True)
     due = {name for name in names if name == forced or states[name].status != "fresh"}
-    # The user has asked for the outputs of a single stage.
-    remade = cleaned & {*names} if len(names) == 1 else set()
+    # The user has asked for the outputs of a single stage, or for the tables of the last one.
+    remade = cleaned & {*names[-1:]} if len(names) == 1 or names[-1] not in PRODUCTS else set()
     if due or has_due_exports():
         remade |= cleaned & PRODUCTS.keys()
+        # A new orthophoto renews the report, although that is fresh now.
+        due |= {"report"} & {*names}
     for name in reversed(STAGES):
         read = {*STAGES[name].inputs} & {*folder.cleaned} if name in due | remade else set()
         for writer in (writer for writer in cleaned if read & {*STAGES[writer].outputs}):

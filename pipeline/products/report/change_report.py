@@ -39,7 +39,7 @@ def render_change_report(
     east, north, up = (format_signed(value) for value in changes.shift_m)
     return render(
         kind="Changes between two flights",
-        title=" and ".join(name_runs(Path(found["before"]), Path(found["after"]))),
+        title=f"{found['before']} and {found['after']}",
         judgement=judgement,
         answer=found["summary"],
         headline=(
@@ -67,9 +67,9 @@ def render_change_report(
 
 
 def name_runs(before: Path, after: Path) -> tuple[str, str]:
-    """The names of both run folders, with the folders above them if they are equal."""
+    """The names of both run folders, told apart if they are equal. The folders above them are private."""
     if before.name == after.name:
-        return f"{before.parent.name}/{before.name}", f"{after.parent.name}/{after.name}"
+        return f"{before.name} (first)", f"{after.name} (second)"
     return before.name, after.name
 
 

@@ -66,12 +66,15 @@ def test_only_results_that_are_out_of_date_warn(small_run: Path, tmp_path: Path,
     assert len(run.table("poses")) == 6
     assert not [one for one in recwarn if one.category is epitransfer.StaleResultWarning]
     assert run.status()["depth"] == "stale"
-    with pytest.warns(epitransfer.StaleResultWarning, match="depth must run first") as caught:
+    with pytest.raises(epitransfer.OutOfDateError, match=r"depth\.max_range_m"):
         run.points()
-    assert caught[0].filename == __file__
+    with pytest.warns(UserWarning, match="out of date") as caught:
+        run.points(strict=False)
+    assert [one.category for one in caught] == [epitransfer.StaleResultWarning, epitransfer.VerdictWarning]
+    assert {one.filename for one in caught} == {__file__}
     flights.change_manifest(out, lambda manifest: manifest["workflow"].pop("fuse"))
     with pytest.warns(epitransfer.StaleResultWarning, match="epitransfer fuse"):
-        run.points()
+        run.table("observations")
 
 
 @pytest.mark.slow

@@ -1,5 +1,6 @@
 """Each way to deliver, in each state of a run: its exit code, and whether files leave."""
 
+import inspect
 import json
 import shutil
 from functools import partial
@@ -12,11 +13,16 @@ import rasterio
 import shapely
 
 import epitransfer as package
-from tests.support.flights import change_manifest, epitransfer, epitransfer_process
+from epitransfer.stages.commands.app import COMMANDS
+from epitransfer.stages.engine.registry import STAGES
+from tests.support.flights import change_manifest, epitransfer, epitransfer_process, tree
 from tests.support.season_cards import list_control_rows, write_flight
 from tests.support.web_page import write_outline
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::epitransfer.VerdictWarning")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::epitransfer.VerdictWarning", "ignore::epitransfer.StaleResultWarning"),
+]
 
 WORKFLOW = """
 [ingest]
@@ -33,7 +39,7 @@ control_points = "list.txt"
 folder = "out"
 files = [{ to = "points.csv" }]
 """
-FIT, UNFIT, OUT_OF_DATE = 0, 8, 9
+FIT, DAMAGED, UNFIT, OUT_OF_DATE = 0, 3, 8, 9
 # The exit code of a command that only delivers.
 STATES = {
     "fit": FIT,
@@ -46,8 +52,17 @@ STATES = {
     "earlier version": FIT,
     "earlier version, input changed": OUT_OF_DATE,
     "input gone, another changed": OUT_OF_DATE,
+    "workflow edited": OUT_OF_DATE,
+    "comment edited": FIT,
+    "earlier stage run with another setting": OUT_OF_DATE,
+    "cleaned": FIT,
+    "copy": FIT,
+    "damaged bytes": DAMAGED,
 }
-MAIN_STATES = ("fit", "unusable", "not accepted", "input changed", "input gone", "earlier version")
+MAIN_STATES = (
+    "fit", "unusable", "not accepted", "input changed", "input gone", "earlier version", "workflow edited", "copy",
+    "damaged bytes",
+)  # fmt: skip
 
 
 def write_checkpoints(site, flight, east_m=0.0):
@@ -73,7 +88,8 @@ def make_earlier(manifest):
 
 def build_state(flight, state, site):
     limits = "[accept]\nwithin_m = 1e-4" * (state == "not accepted")
-    map_site(flight, site, WORKFLOW + limits, east_m=60.0 * (state == "unusable"))
+    dense = "[dense]\nmax_image_px = 128\n" * (state in MAIN_STATES)
+    map_site(flight, site, WORKFLOW + dense + limits, east_m=60.0 * (state == "unusable"))
     run = site / "runs/may"
     shutil.rmtree(site / "out", ignore_errors=True)
     middle = pd.read_parquet(run / "points")[["x", "y"]].median()
@@ -88,13 +104,46 @@ def build_state(flight, state, site):
         shutil.rmtree(run / "matches")
     if "earlier version" in state:
         change_manifest(run, make_earlier)
+    change_files(state, site, run)
+
+
+def change_files(state, site, run):
+    if "edited" in state:
+        line = "voxel_m = 2.0" if "workflow" in state else "# no setting"
+        for file in (site / "flight.toml", site / "season.toml"):
+            file.write_text(file.read_text().replace("[fuse]", f"[fuse]\n{line}"))
+    if "earlier stage" in state:
+        epitransfer("match", run, "--set", "match.spacing_px=30")
+    if state == "cleaned":
+        epitransfer("clean", run, "--intermediate")
+    if state == "copy":
+        run.rename(site / "runs/original")
+        epitransfer("run", "--out", site / "runs/original", "--set", f"export.folder={site / 'delivered'}")
+        shutil.copytree(site / "runs/original", run)
+    if state == "damaged bytes":
+        for file in (
+            file
+            for name in ("points", "observations", "dense/points", "dense/depth")
+            for file in (run / name).iterdir()
+        ):
+            with file.open("r+b") as stream:
+                stream.seek(file.stat().st_size // 3)
+                stream.write(b"\x55" * 64)
 
 
 @pytest.fixture
 def site(state, small_flight, build_once, tmp_path):
     """A copy. Until it reads its own workflow, its run names the inputs of the original."""
     built = build_once(f"delivery of {state}", partial(build_state, small_flight, state))
-    return shutil.copytree(built, tmp_path / "site")
+    site = shutil.copytree(built, tmp_path / "site")
+    others = [built, site / "delivered"]
+    before = [*map(read_deliveries, others)]
+    yield site
+    assert [*map(read_deliveries, others)] == before, "a command has changed the files of another run"
+
+
+def read_deliveries(folder):
+    return {name: data for name, data in tree(folder).items() if ".epitransfer" not in name}
 
 
 def call(words, site, *, strict):
@@ -130,6 +179,28 @@ DELIVERS = {
         "out/changes.json",
     ),
 }
+
+
+def first_frame(site):
+    return min(file.stem for file in (site / "runs/may/dense/depth").iterdir())
+
+
+def measure_in_python(method, *arguments):
+    def measure(site, **more):
+        found = getattr(open_may(site), method)(*(argument(site) for argument in arguments), **more)
+        assert len(found)
+
+    return partial(call_python, measure)
+
+
+# These give figures, and write no file.
+MEASURES = {
+    "volume": partial(call, "volume runs/may --area pile.geojson"),
+    "Run.points": measure_in_python("points"),
+    "Run.sparse_depths": measure_in_python("sparse_depths", first_frame),
+    "Run.depth_map": measure_in_python("depth_map", first_frame),
+    "Run.volumes": measure_in_python("volumes", lambda site: site / "pile.geojson"),
+}
 UPDATES = {
     "run": (partial(call, "run flight.toml --out runs/may"), "out/points.verdict.json"),
     "season": (partial(call, "season . --no-sites --jobs 1"), "deliveries/may/points.verdict.json"),
@@ -142,6 +213,31 @@ UPDATES = {
         "deliveries/may/points.verdict.json",
     ),
 }
+
+
+# These show why a map is refused, or help to mend it.
+TELLS = {
+    "status": lambda site: epitransfer("status", site / "runs/may").check_returncode(),
+    "Run.status": lambda site: open_may(site).status(),
+    "Run.table": lambda site: open_may(site).table("frames"),
+    "epitransfer.open_run": open_may,
+    **{
+        f"Run.{name}": partial(lambda name, site: getattr(open_may(site), name), name)
+        for name in ("verdict", "verdict_reasons", "accepted", "accuracy", "assessment", "warnings", "folder")
+    },
+}
+# These give nothing of a map: they work on the run folder, mark its photos, or need no run.
+OTHERS = {
+    *STAGES, "configure", "clean", "marks", "Run.marks", "Run.crs", "example", "inspect", "init", "models", "grids",
+    "dji-keys", "schema", "config", "doctor", "epitransfer.depth_from_pair", "epitransfer.depth_map_from_pair",
+}  # fmt: skip
+
+
+@pytest.mark.landing
+def test_the_tables_have_every_public_command_and_method():
+    functions = {f"epitransfer.{name}" for name in package.__all__ if inspect.isfunction(getattr(package, name))}
+    members = {f"Run.{name}" for name in dir(package.Run) if not name.startswith("_")}
+    assert {*COMMANDS, *functions, *members} == {*DELIVERS, *MEASURES, *UPDATES, *TELLS, *OTHERS}
 
 
 def list_files(folder):
@@ -173,8 +269,32 @@ def test_what_only_delivers(way, state, site):
     assert deliver(site, strict=True) == STATES[state]
     if STATES[state] == FIT:
         assert b"no-strict" not in (site / file).read_bytes().replace(b"Why only --no-strict", b"")
+    elif STATES[state] == DAMAGED:
+        assert (deliver(site, strict=False), (site / file).exists()) == (DAMAGED, False)
     else:
         check_way_round(deliver, site, file)
+
+
+@pytest.mark.parametrize("state", MAIN_STATES)
+@pytest.mark.parametrize("way", MEASURES)
+def test_what_gives_figures(way, state, site):
+    assert MEASURES[way](site, strict=True) == STATES[state]
+    assert MEASURES[way](site, strict=False) == (DAMAGED if STATES[state] == DAMAGED else FIT)
+
+
+@pytest.mark.parametrize("state", MAIN_STATES)
+def test_what_only_tells_always_works(state, site):
+    for tell in TELLS.values():
+        tell(site)
+    assert list_files(site / "out") == []
+
+
+@pytest.mark.parametrize("state", ["copy"])
+@pytest.mark.parametrize("words", ["clean", "clean --intermediate", "run --set fuse.voxel_m=2 --out"])
+def test_a_copy_leaves_the_deliveries_of_its_original(words, site):
+    before = tree(site / "delivered")
+    epitransfer(*words.split(), site / "runs/may")
+    assert tree(site / "delivered") == before != {}
 
 
 @pytest.mark.parametrize("state", MAIN_STATES)
@@ -226,6 +346,51 @@ def test_a_corrected_list_is_named_and_the_hint_delivers(small_flight, tmp_path)
     # Poses of the next list, beside the points of this one.
     epitransfer("refine", tmp_path / "runs/may", "--set", "refine.mode=pair", "--set", "refine.control_points=none")
     assert epitransfer("export", "runs/may", "--to", "b.ply", cwd=tmp_path).returncode == OUT_OF_DATE
+
+
+def test_an_edit_of_the_workflow_is_named_and_the_hint_keeps_what_was_set_by_hand(small_flight, tmp_path):
+    map_site(small_flight, tmp_path)
+    epitransfer("run", "--out", "runs/may", "--set", "depth.max_range_m=90", cwd=tmp_path)
+    (tmp_path / "flight.toml").write_text(WORKFLOW.replace("[fuse]", "[fuse]\nvoxel_m = 2"))
+    assert call("status runs/may --check", tmp_path, strict=True) == OUT_OF_DATE
+    said = epitransfer("export", "runs/may", "--to", "a.ply", cwd=tmp_path).stderr
+    assert "changed since it was made: fuse.voxel_m in flight.toml" in said
+    assert epitransfer(*said.split("update it: epitransfer ")[1].split(";")[0].split()).returncode == 0
+    stored = json.loads((tmp_path / "runs/may/manifest.json").read_text())["workflow"]
+    assert (stored["fuse"], stored["depth"]) == ({"voxel_m": 2}, {"max_range_m": 90})
+    assert call("status runs/may --check", tmp_path, strict=True) == 0
+    assert call("export runs/may --to a.ply", tmp_path, strict=True) == 0
+
+
+@pytest.mark.parametrize("file", ["season.toml", "cards/may.toml"])
+def test_an_edit_of_a_season_outdates_its_runs_until_the_hint_is_followed(file, small_flight, tmp_path):
+    map_site(small_flight, tmp_path)
+    assert call("season . --no-sites --jobs 1", tmp_path, strict=True) == 0
+    with (tmp_path / file).open("a") as stream:
+        stream.write("\n[surface]\nfill_holes = true\n")
+    said = epitransfer("export", "runs/may", "--to", "a.ply", cwd=tmp_path).stderr
+    hint = said.split("update it: epitransfer ")[1].split(";")[0]
+    assert call(f"{hint} --no-sites", tmp_path, strict=True) == 0
+    assert call("export runs/may --to a.ply", tmp_path, strict=True) == 0
+
+
+def test_a_source_option_changes_only_what_it_names(small_flight, tmp_path):
+    map_site(small_flight, tmp_path, WORKFLOW + "[accept]\nwithin_m = 9")
+    manifest = tmp_path / "runs/may/manifest.json"
+    before = json.loads(manifest.read_text())["workflow"]
+    done = epitransfer("run", "--photos", "cards/may", "--out", "runs/may", cwd=tmp_path)
+    assert (done.returncode, json.loads(manifest.read_text())["workflow"]) == (0, before)
+    hint = done.stderr.split("To take one back, add: ")[1].splitlines()[0]
+    epitransfer("run", "--photos", "cards/may", "--out", "runs/may", "--to", "ingest", *hint.split(), cwd=tmp_path)
+    del before["ingest"][hint.split(".")[1].removesuffix("=none")]
+    assert json.loads(manifest.read_text())["workflow"] == before
+
+
+@pytest.mark.parametrize("state", ["fit"])
+def test_a_comparison_names_no_folder_above_its_runs(site):
+    assert call("compare runs/may runs/may --out out", site, strict=True) == 0
+    secrets = site.parent.name.encode(), b"runs/may"
+    assert [file.name for file in list_files(site / "out") if any(one in file.read_bytes() for one in secrets)] == []
 
 
 def test_limits_are_not_passed_before_their_score(small_flight, tmp_path):

@@ -141,10 +141,13 @@ def test_a_strict_run_writes_its_report_but_no_exports(unusable: Path) -> None:
 def test_volumes_and_comparisons(small_run: Path, unusable: Path, tmp_path: Path) -> None:
     middle = shapely.Point(*(np.median(package.open_run(small_run).points()[axis]) for axis in "xy"))
     area = areas(tmp_path / "a.geojson", list(middle.buffer(8.0).exterior.coords))
-    assert epitransfer("volume", unusable, "--area", area).stdout.endswith("; verdict: unusable\n")
-    assert json.loads(epitransfer("volume", unusable, "--area", area, "--json").stdout)["verdict"] == "unusable"
+    assert epitransfer("volume", unusable, "--area", area, "--no-strict").stdout.endswith("; verdict: unusable\n")
+    assert (
+        json.loads(epitransfer("volume", unusable, "--area", area, "--json", "--no-strict").stdout)["verdict"]
+        == "unusable"
+    )
     with pytest.warns(package.VerdictWarning, match="Not converged"):
-        package.open_run(unusable).volumes(area)
+        package.open_run(unusable).volumes(area, strict=False)
     out = tmp_path / "changes"
     assert epitransfer("compare", small_run, unusable, "--out", out, "--no-strict").stdout.endswith(
         "; verdict: unusable\n"

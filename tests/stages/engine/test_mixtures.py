@@ -55,7 +55,9 @@ def test_nothing_uses_old_results_with_new_frames(run: Path, small_run: Path, sm
         )
     with pytest.raises(package.UsageError, match="E-RUN-18"):
         package.open_run(run).volumes(area)
-    assert package.open_run(run).points() == points
+    with pytest.raises(package.OutOfDateError, match="E-RUN-18"):
+        package.open_run(run).points()
+    assert package.open_run(run).table("points") == points
     assert (package.open_run(run).verdict, package.open_run(run).accuracy) == (None, "")
     assert outputs(run) == before
     assert epitransfer("report", run).returncode == 0

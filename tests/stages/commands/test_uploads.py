@@ -6,6 +6,7 @@ import multiprocessing
 import os
 import shutil
 import signal
+from functools import partial
 from itertools import count
 
 import botocore.session
@@ -14,6 +15,8 @@ import pandas as pd
 import pytest
 import s3fs
 
+from epitransfer.pipeline.core.files.output_folder import OutputFolder
+from tests.support.files.parquet_damages import flip_last_byte
 from tests.support.flights import copied, epitransfer, tree
 from tests.support.renamed_runs import copy_as_flight
 from tests.support.season_cards import STAGES, map_season, read_rows, write_flight
@@ -68,6 +71,24 @@ def test_keys_for_one_folder_collect_and_export_a_dataset(storage, small_run, tm
     assert len(laspy.read(tmp_path / "cut/a.laz")) == len(pd.read_parquet(small_run / "points"))
     assert [file.name for file in (tmp_path / "cut").iterdir()] == ["a.laz"]
     assert "refuses access" in epitransfer("collect", small_run, "--to", "s3://maps/others").stderr
+
+
+def test_damage_in_a_bucket_is_mended_and_a_whole_flight_is_not_downloaded(storage, small_run, tmp_path, monkeypatch):
+    def refuse(*_):
+        pytest.fail("the points were read")
+
+    collect = partial(epitransfer, "collect", small_run, "--to", "s3://maps/dataset")
+    assert collect().returncode == 0
+    with monkeypatch.context() as patch:
+        patch.setattr(OutputFolder, "fetch", refuse)
+        patch.setattr("epitransfer.pipeline.core.files.output_folder.digest_file", refuse)
+        assert "up to date" in collect().stdout
+    (file,) = storage.find("maps/dataset/points")
+    whole = storage.cat(file)
+    storage.pipe(file, flip_last_byte(whole, "z"))
+    done = epitransfer("export", "s3://maps/dataset", "--to", tmp_path / "a.laz")
+    assert (done.returncode, f"s3://{file}" in done.stderr) == (3, True)
+    assert ("replaced" in collect().stdout, storage.cat(file)) == (True, whole)
 
 
 def test_a_workflow_renews_its_own_uploads(storage, small_run, tmp_path):

@@ -60,7 +60,7 @@ from epitransfer.pipeline.inputs.readers.files import (
 )
 from epitransfer.pipeline.inputs.readers.flight_log import FlightLog, Receiver
 from epitransfer.pipeline.inputs.readers.folder_walk import without_doubles
-from epitransfer.pipeline.inputs.readers.image_kinds import ImageKind, find_image_kind
+from epitransfer.pipeline.inputs.readers.image_kinds import ImageKind, find_image_kind, is_exported_picture
 from epitransfer.pipeline.inputs.readers.lidar.tiles import read_header, tile_crs
 from epitransfer.pipeline.inputs.readers.log_formats import is_known_format, read_log
 from epitransfer.pipeline.inputs.readers.mask_names import select_masks
@@ -254,7 +254,7 @@ def describe(
 
 
 def _select_photos(files: Sequence[str]) -> list[str]:
-    images = {file for file in files if file.lower().endswith(IMAGE_SUFFIXES)}
+    images = {file for file in files if file.lower().endswith(IMAGE_SUFFIXES) and not is_exported_picture(Path(file))}
     return without_doubles(images - select_masks(images))
 
 

@@ -24,7 +24,7 @@ from epitransfer.pipeline.inputs.readers.unused_files import Reason, describe_su
 from epitransfer.pipeline.score.lidar_store import ReturnStore
 
 # Other files in a folder of tiles, such as its metadata, are no tiles.
-_NO_TILES = frozenset({Reason.RUN, Reason.HIDDEN, Reason.UNKNOWN, Reason.COPY})
+_NO_TILES = frozenset({Reason.RUN, Reason.EXPORT, Reason.HIDDEN, Reason.UNKNOWN, Reason.COPY})
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from epitransfer.pipeline.core.errors import EpiTransferError, InputError
 from epitransfer.pipeline.core.progress import list_first
+from epitransfer.pipeline.inputs.readers.exported_files import list_exported_flights
 from epitransfer.pipeline.inputs.readers.files import (
     BAG_SUFFIXES,
     CONVERT_PHOTOS,
@@ -30,7 +31,7 @@ from epitransfer.pipeline.inputs.readers.files import (
 )
 from epitransfer.pipeline.inputs.readers.folder_walk import EntryKind, walk_folder, without_doubles
 from epitransfer.pipeline.inputs.readers.image_kinds import ImageKind, find_image_kind
-from epitransfer.pipeline.inputs.readers.lidar.tiles import list_exported_flights, read_header
+from epitransfer.pipeline.inputs.readers.lidar.tiles import read_header
 from epitransfer.pipeline.inputs.readers.log_formats import HEAD_BYTES, is_known_format, read_log
 from epitransfer.pipeline.inputs.readers.logs import dji_csv, dji_record
 from epitransfer.pipeline.inputs.readers.photos.calibration_files import parse_kalibr_cameras

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from epitransfer.pipeline.core.errors import InputError
-from epitransfer.pipeline.core.flight_label import label_flight
 from epitransfer.pipeline.core.progress import list_first
 from epitransfer.pipeline.inputs.readers.lidar.tile_sets import TileSet
+from epitransfer.pipeline.inputs.source_digests import list_flight_names
 from epitransfer.stages.engine.stage import Context
 
 
@@ -15,10 +15,7 @@ def without_own_exports(context: Context, found: TileSet) -> TileSet:
     """Sets them aside, and warns of the maps of other flights; raises an InputError if no tile is left."""
     if not any(tile.flights for tile in found.tiles):
         return found
-    # Without records, the label has the id that the photos give.
-    frames, records = context.input_path("frames"), context.folder.manifest["stages"]
-    labels = label_flight({}, "ingest", frames, ""), label_flight(records, "ingest", frames, "")
-    names = {name for label in labels for name in (label.flight_id, label.inputs[0]["sha256"])}
+    names = list_flight_names(context.folder.manifest["stages"], context.input_path("frames"))
     errors = {
         tile.path: InputError(
             "E-LIDAR-14", "an export of this flight cannot be its reference", where=str(tile.path),

@@ -6,7 +6,7 @@ import hashlib
 import json
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -20,6 +20,7 @@ _CLOCK_TICK_NS = 20_000_000
 # The stamps and digests of the files that this process has hashed; each takes about 500 bytes.
 _HASHED: dict[str, tuple[list[int], str]] = {}
 _MOST_HASHED = 50_000
+_NO_STAMP = (0, 0, 0, 0)
 
 
 def digest_bytes(data: bytes) -> str:
@@ -131,6 +132,14 @@ class FileDigests:
         found = zip(listed, self._digest_each(listed), strict=True)
         entries = sorted([os.path.relpath(text, shared) if shared else text, sha] for text, sha in found)
         return {"files": len(entries), "sha256": digest_json(entries)}
+
+    def digest_derived(self, paths: Iterable[Path], derive: Callable[[], str]) -> str:
+        """The digest that `derive` makes from some files; it is cached as long as their content is the same."""
+        name = f"derived from {digest_json([*map(self.digest, paths)])}"
+        if name not in self._entries:
+            self._entries[name] = [*_NO_STAMP, derive()]
+            self._changed = True
+        return str(self._entries[name][4])
 
     def rename_folder(self, folder: Path, target: Path) -> None:
         """Keeps the cached digests of the files in a renamed folder."""

@@ -27,7 +27,15 @@ from epitransfer.pipeline.core.files.storage import call_storage, find_filesyste
 from epitransfer.pipeline.core.progress import list_first, pluralize
 from epitransfer.pipeline.core.texts import numbered
 from epitransfer.pipeline.inputs.readers.archives import PACKED_SUFFIXES, is_packed, list_packed_names, unpack
-from epitransfer.pipeline.inputs.readers.folder_walk import EntryKind, is_hidden, walk_folder, without_doubles
+from epitransfer.pipeline.inputs.readers.exported_files import read_exported_flights
+from epitransfer.pipeline.inputs.readers.folder_walk import (
+    EntryKind,
+    classify_folder,
+    is_hidden,
+    walk_folder,
+    without_doubles,
+)
+from epitransfer.pipeline.inputs.readers.image_kinds import is_exported_picture
 from epitransfer.pipeline.inputs.readers.mask_names import MASK_SUFFIXES, is_mask, select_masks
 
 IMAGE_SUFFIXES = (".jpg", ".jpeg", ".tif", ".tiff", ".png")
@@ -98,9 +106,9 @@ def source_error(location: str, error: OSError) -> InputError | ResourceError:
 
 
 def find_images(photos: str | Sequence[str]) -> list[str]:
-    """Sorted locations of all images but masks in a path, folder (with subfolders), glob, URL, or list of these."""
+    """Sorted locations of all images but masks and exports in a path, folder (with subfolders), glob, URL, or list."""
     named = as_list(photos)
-    files = {location for name in named for location in find_files(name, IMAGE_SUFFIXES)}
+    files = {location for name in named for location in _find_pictures(name)}
     found = sorted(without_doubles(files - select_masks(files)), key=numbered)
     if not found:
         others = describe_other_photos(named)
@@ -111,6 +119,18 @@ def find_images(photos: str | Sequence[str]) -> list[str]:
             hint=CONVERT_PHOTOS if others else "check ingest.photos (--photos DIR)",
         )  # fmt: skip
     return found
+
+
+def _find_pictures(name: str) -> list[str]:
+    """The images of a source, without those that EpiTransfer has written there. A pattern may reach into a run."""
+    files = find_files(name, IMAGE_SUFFIXES)
+    if is_url(name) or files == [name]:
+        return files
+    entered = {folder for inner in {Path(file).parent for file in files} for folder in (inner, *inner.parents)}
+    written = set(filter(classify_folder, entered - {Path(name), *Path(name).parents}))
+    if written:
+        files = [file for file in files if written.isdisjoint(Path(file).parents)]
+    return [file for file in files if not is_exported_picture(Path(file))]
 
 
 def describe_other_photos(names: Sequence[str]) -> str:
@@ -175,7 +195,7 @@ def _absolute(location: str) -> str:
 def find_files(name: str, suffixes: Sequence[str]) -> list[str]:
     """Files with one of the suffixes in a folder, glob or URL; a path to a single file may have any suffix.
 
-    Hidden files, thumbnails and bins are ignored. So are run folders within a local folder.
+    Hidden files, thumbnails and bins are ignored. So are the folders of runs and exports within a local folder.
     """
     if is_url(name):
         return _find_remote(name, suffixes)
@@ -535,7 +555,15 @@ def find_remote_tiles(tiles: str | Sequence[str]) -> list[str]:
 
 def _prefer_tiles(files: Collection[str]) -> list[str]:
     """Of the files of a folder, the LiDAR tiles; only without any, the rasters. Beside tiles, these may be photos."""
-    return _select_heights(files, TILE_SUFFIXES) or _select_heights(files, RASTER_SUFFIXES)
+    tiles = _select_heights(files, TILE_SUFFIXES)
+    exported: set[str] = set()
+    for tile in tiles:
+        if not (flights := read_exported_flights(Path(tile))):
+            return tiles
+        exported |= flights
+    # An export stands only for the rasters of its own flight: it may have been written beside the reference.
+    rasters = _select_heights(files, RASTER_SUFFIXES)
+    return tiles + [file for file in rasters if not (exported and exported & read_exported_flights(Path(file)))]
 
 
 def _select_heights(files: Collection[str], suffixes: tuple[str, ...]) -> list[str]:

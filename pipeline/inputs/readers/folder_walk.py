@@ -9,6 +9,7 @@ from enum import Enum, auto
 from pathlib import Path
 
 from epitransfer.pipeline.core.files.layout import STATE_FOLDER
+from epitransfer.pipeline.inputs.readers.exported_files import is_export_folder
 
 # Thumbnails, bins and snapshots whose names begin with no dot.
 _SYSTEM_NAMES = {
@@ -28,6 +29,7 @@ class EntryKind(Enum):
     INPUT = auto()  # a file, or a folder that counts as one
     HIDDEN = auto()
     RUN = auto()
+    EXPORT = auto()  # a folder that EpiTransfer has filled
     DOUBLE = auto()  # a link to a folder that is walked anyway, or that contains the whole walk
     BROKEN_LINK = auto()
     SPECIAL = auto()  # such as a pipe
@@ -73,8 +75,15 @@ def _classify(path: Path) -> EntryKind | None:
     if path.is_file():
         return EntryKind.INPUT
     if path.is_dir():
-        return EntryKind.RUN if os.path.lexists(path / STATE_FOLDER) else None
+        return classify_folder(path)
     return EntryKind.BROKEN_LINK if path.is_symlink() else EntryKind.SPECIAL
+
+
+def classify_folder(folder: Path) -> EntryKind | None:
+    """None unless EpiTransfer has written it."""
+    if os.path.lexists(folder / STATE_FOLDER):
+        return EntryKind.RUN
+    return EntryKind.EXPORT if is_export_folder(folder) else None
 
 
 def without_doubles(locations: Iterable[str]) -> list[str]:

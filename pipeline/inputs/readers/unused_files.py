@@ -33,6 +33,7 @@ from epitransfer.pipeline.inputs.readers.files import (
     without_suffix,
 )
 from epitransfer.pipeline.inputs.readers.folder_walk import EntryKind, walk_folder
+from epitransfer.pipeline.inputs.readers.image_kinds import is_exported_picture
 from epitransfer.pipeline.inputs.readers.log_formats import HEAD_BYTES, is_known_format
 from epitransfer.pipeline.inputs.readers.mask_names import MASK_SUFFIXES
 from epitransfer.pipeline.inputs.readers.table_kinds import TEXT_SUFFIXES, TableKind, find_table_kind
@@ -66,6 +67,7 @@ class Reason(StrEnum):
     CLOUD_FORMAT = "a point cloud in a format that is not read; convert it to LAS or LAZ"
     RASTER = "a raster beside LiDAR tiles; to use it, name the file itself"
     RUN = "a run folder"
+    EXPORT = "an export of EpiTransfer"
     HIDDEN = "hidden, or the thumbnails or the bin of a file server"
     UNKNOWN = "not in a format that is read"
     COLUMN = "a column whose name is not known, or whose quantity another column gives"
@@ -80,6 +82,7 @@ _TABLES = {TableKind.CONTROL: Reason.CONTROL, TableKind.SURVEY: Reason.SURVEY, T
 _BY_KIND = {
     EntryKind.HIDDEN: Reason.HIDDEN,
     EntryKind.RUN: Reason.RUN,
+    EntryKind.EXPORT: Reason.EXPORT,
     EntryKind.DOUBLE: Reason.DOUBLE,
     EntryKind.BROKEN_LINK: Reason.LINK,
     EntryKind.SPECIAL: Reason.UNKNOWN,
@@ -172,6 +175,7 @@ def _find_reason(location: str, used_stems: Collection[str], videos: Collection[
     is_raw = name.endswith(OTHER_PHOTO_SUFFIXES)
     by_name = {
         Reason.COPY: name.endswith(_SIDECARS) or (is_raw and stem in used_stems),
+        Reason.EXPORT: is_exported_picture(Path(location)),
         Reason.MASK: is_among_masks or ("mask" in name and not name.endswith((*TEXT_SUFFIXES, ".md", ".py"))),
         Reason.PHOTO_FORMAT: is_raw,
         Reason.PHOTO: name.endswith(IMAGE_SUFFIXES),

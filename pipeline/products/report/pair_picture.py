@@ -91,6 +91,8 @@ def write_pair_picture(run: RunData, pair_id: str | None, path: Path, *, verdict
         pair_id = ranked[len(ranked) // 2]
     sheet, summary = _draw_pair(run, _find_pair(run, pair_id))
     notes = PngImagePlugin.PngInfo()
+    # By this text, a run tells the picture from a photo.
+    notes.add_text("Software", "EpiTransfer")
     for key, value in verdict_tags(verdict).items():
         notes.add_text(key, value)
     sheet.save(path, "PNG", pnginfo=notes, compress_level=1)

@@ -5,11 +5,10 @@ Sizes stated in a tile are checked against the file size, before a decoder alloc
 
 from __future__ import annotations
 
-import json
 import os
 import struct
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from pathlib import Path
@@ -35,6 +34,7 @@ from epitransfer.pipeline.core.geodesy.vertical_datums import (
     vertical_in_unit,
 )
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints, covariances_from_columns
+from epitransfer.pipeline.inputs.readers.exported_files import list_exported_flights
 from epitransfer.pipeline.inputs.readers.lidar.geotiff_keys import read_projection, read_tiff_keys
 from epitransfer.pipeline.inputs.readers.text.positions_crs import parse_crs_line
 
@@ -295,20 +295,6 @@ def read_tile(path: Path, height_datum: str | None = None, *, local: bool = Fals
     found = IdentityTransform().crs if local else tile_crs(header, path, height_datum, crs)
     lower, upper = (tuple(map(float, corner)) for corner in (header.mins, header.maxs))
     return LidarTile(path, found.to_wkt(), int(header.point_count), lower, upper, flights=list_exported_flights(header))
-
-
-def list_exported_flights(header: laspy.LasHeader) -> tuple[tuple[str, ...], ...]:
-    """As `LidarTile.flights`."""
-    flights = []
-    for record in (*header.vlrs, *(header.evlrs or ())):
-        with suppress(ValueError, KeyError, TypeError):
-            if record.user_id == "EpiTransferRun":
-                label = json.loads(record.record_data)
-                flights.append((str(label["flight_id"]), *(str(one["sha256"]) for one in label["inputs"][:1])))
-            elif record.user_id == "EpiTransferCut":
-                flight = json.loads(record.record_data)
-                flights.append((str(flight["flight_id"]), *filter(None, [flight["photos"]])))
-    return tuple(dict.fromkeys(flights))
 
 
 def read_header(path: Path) -> laspy.LasHeader:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
+from typing import Any
 
 from epitransfer.pipeline.inputs.readers.files import is_url, name_sidecars, read_source
-from epitransfer.pipeline.inputs.readers.photos import flir_records, makers
+from epitransfer.pipeline.inputs.readers.photos import dji_tags, flir_records, makers
 from epitransfer.pipeline.inputs.readers.photos.image_decoding import image_format, open_image
 from epitransfer.pipeline.inputs.readers.photos.photo_tags import (
     MOST_XMP_BYTES,
@@ -27,6 +28,8 @@ _SAME_POSITION_DEG = 1e-6
 _SAME_HEIGHT_M = 0.1
 # EXIF and the start of XMP lie within two segments of a JPEG.
 _HEAD_BYTES = 1 << 17
+# Previews and thermal counts may come before them.
+_JPEG_TAGS_BYTES = 1 << 20
 
 
 def collect_tags(data: bytes, packet: bytes, notes: list[str], location: str = "") -> tuple[Exif, Xmp]:
@@ -55,6 +58,26 @@ def collect_tags(data: bytes, packet: bytes, notes: list[str], location: str = "
         notes.append(f"the picture has a digital zoom of {zoom:g}, which no tag states: its thermal counts show it")
         exif = replace(exif, digital_zoom=zoom, is_zoom_measured=True)
     return exif, xmp
+
+
+def list_added_tags(location: str) -> dict[str, Any]:
+    """What the XMP files of a photo add to its own tags, or contradict. A rating or a copy of its tags is nothing."""
+    data = read_source(location, _JPEG_TAGS_BYTES)
+    if image_format(data) != "JPEG":
+        data = read_source(location)
+    own = _list_used_tags(*collect_tags(data, b"", []))
+    exif, xmp = collect_tags(data, b"", [], location)
+    added = {name: value for name, value in _list_used_tags(exif, xmp).items() if value != own.get(name)}
+    stated = (read_exif(b"", packets=(outer,)) for outer in _read_sidecars(location, []).values())
+    if others := [one for one in stated if _name_difference(one, exif)]:
+        added["other positions"] = [(one.latitude_deg, one.longitude_deg, one.altitude_m) for one in others]
+    return added
+
+
+def _list_used_tags(exif: Exif, xmp: Xmp) -> dict[str, Any]:
+    # A program signs the XMP file that it writes, but only a viewer that rotates photos matters.
+    edits = {"software": dji_tags.find_rotating_viewer(exif, xmp), "crop": dji_tags.read_crop(xmp)}
+    return {**xmp.tags, **asdict(exif), **edits}
 
 
 def _read_inner_xmp(data: bytes, packet: bytes, notes: list[str]) -> Xmp:

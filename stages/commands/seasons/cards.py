@@ -36,7 +36,7 @@ class Outcome:
     signature: str = ""
     inputs: dict[str, list[str]] = field(default_factory=dict)  # by the key of a workflow, relative to the card
     unused: list[str] = field(default_factory=list)  # notes on its other files
-    warnings: list[str] = field(default_factory=list)  # of photos and inputs that it does without
+    warnings: list[str] = field(default_factory=list)  # of inputs that it does without, and of earlier files
 
     @classmethod
     def load(cls, season: Season, name: str) -> Outcome:

@@ -13,6 +13,7 @@ from epitransfer.pipeline.core.errors import EmptyResultError, EpiTransferError,
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.workflow_hints import WORKFLOW_FILE
 from epitransfer.pipeline.products.report.web_list import SITE
+from epitransfer.stages.commands.export import describe_earlier_deliveries
 from epitransfer.stages.commands.run import RunResult, run_workflow
 from epitransfer.stages.commands.seasons.card_settings import CardSettings
 from epitransfer.stages.commands.seasons.cards import Card, Outcome
@@ -35,7 +36,11 @@ def map_card(season: Season, card: Card, offered_jobs: Callable[[], int]) -> Out
         WORKFLOW_FILE.set(card.workflow)
         outcome = _read_card(card)
         outcome = _map_with_settings(season, card, outcome, offered_jobs)
-        if not (outcome.has_map and season.has_sites):
+        if not outcome.has_map:
+            return outcome
+        earlier = describe_earlier_deliveries(RunFolder(season.runs / card.name), with_site=not season.has_sites)
+        outcome = replace(outcome, warnings=[*outcome.warnings, *earlier])
+        if not season.has_sites:
             return outcome
         try:
             site = season.deliveries / card.name / SITE

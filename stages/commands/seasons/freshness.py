@@ -120,8 +120,12 @@ def _needs_site(season: Season, folder: RunFolder, configuration: Configuration)
 
 
 def _check_dataset(season: Season, fresh: Sequence[str], cards: Sequence[str]) -> list[CardState]:
-    """The states of those fresh cards whose points the datasets lack."""
+    """The states of those fresh cards that the datasets or the tables lack."""
     mapped = [name for name in fresh if _has_map(season, name)]
+    for suffix in (".csv", ".parquet"):
+        # Beside a table that the user has changed, ours has a number.
+        if not any(season.root.glob(f"flights*{suffix}")):
+            return [CardState(name, Freshness.STALE, f"flights{suffix} is missing") for name in fresh]
     try:
         datasets = read_datasets(season)
         flights = [open_run_points(season.runs / name, dense=False, strict=True, card=name) for name in mapped]

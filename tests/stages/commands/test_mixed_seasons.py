@@ -39,6 +39,8 @@ HEIGHTS = ("takeoff", "ellipsoidal", "local")
 def succeed(folder, *more):
     done = map_season(folder, *more)
     assert done.returncode == 0, done.stderr
+    status = epitransfer("status", folder, "--check")
+    assert status.returncode == 0, status.stdout
     return done
 
 

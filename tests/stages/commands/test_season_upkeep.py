@@ -1,6 +1,7 @@
 """`init`, `status` and `clean` in the folder of a season."""
 
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -19,6 +20,7 @@ OPTIONS = ("--no-sites", "--set", "depth.max_range_m=500")
 def succeed(folder, *more):
     done = epitransfer("season", folder, "--jobs", 1, *more)
     assert done.returncode == 0, done.stderr
+    return " ".join(done.stderr.split())
 
 
 def check(folder):
@@ -117,6 +119,7 @@ CHANGES = {
     "a shared tile": (lambda at: shutil.copy(min((at / "tiles").iterdir()), at / "tiles/new.laz"), ["may"]),
     "a lost delivery": (lambda at: (at / "deliveries/may/points.parquet").unlink(), ["may"]),
     "a lost run": (lambda at: shutil.rmtree(at / "runs/may"), ["may"]),
+    "a lost catalogue": (lambda at: (at / "flights.parquet").unlink(), ALL),
     "a lost dataset": (lambda at: shutil.rmtree(at / "all"), ["may"]),
 }
 
@@ -147,7 +150,7 @@ def test_a_refused_flight_gives_8_until_something_is_due(season):
 
 
 @pytest.mark.slow
-def test_a_lost_web_map_is_due(small_flight, tmp_path):
+def test_a_lost_web_map_is_due_and_an_outdated_one_is_named(small_flight, tmp_path):
     write_flight(tmp_path / "cards/may", small_flight / "photos", count=3)
     (tmp_path / "season.toml").write_text(STAGES)
     succeed(tmp_path)
@@ -155,6 +158,9 @@ def test_a_lost_web_map_is_due(small_flight, tmp_path):
     assert check(tmp_path) == (0, {})
     (tmp_path / "deliveries/may/site/index.html").unlink()
     assert check(tmp_path) == (9, {"may": "stale"})
+    said = succeed(tmp_path, "--no-sites", "--set", "fuse.voxel_m=2")
+    assert re.search(r"may: these files show an earlier map.*may.site", said)
+    assert check(tmp_path) == (0, {})
 
 
 @pytest.mark.slow

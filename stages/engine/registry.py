@@ -82,7 +82,7 @@ def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        39,
+        40,
         IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "timeline", "images", "sweeps", *_ORIENTATION, "tie_matches"),

@@ -13,6 +13,7 @@ from epitransfer.pipeline.core.files.digests import digest_json
 from epitransfer.pipeline.core.flight_label import list_origins
 from epitransfer.pipeline.core.settings import StageConfig, is_path_field
 from epitransfer.pipeline.core.stage_records import MISSING, digest_facts
+from epitransfer.pipeline.inputs.source_digests import digest_used_sources
 from epitransfer.stages.engine.config import Configuration
 from epitransfer.stages.engine.lineage import (
     FOR_LATER_STAGES,
@@ -66,7 +67,8 @@ def digest_sources(stage: Stage, folder: RunFolder, config: StageConfig) -> dict
         if stage.source_folder:
             parts[PLACE] = stage.source_folder[1](config)
         if sources:
-            parts[SOURCES] = folder.digests.digest_all(sources)
+            records, frames = folder.manifest.get("stages", {}), folder.output_path("frames")
+            parts[SOURCES] = digest_used_sources(sources, folder.digests, known.get(SOURCES), records, frames)
     except (MissingDependencyError, ResourceError) as error:
         # So do missing weights, and storage that does not answer.
         return parts | {SOURCES: error.message} | known

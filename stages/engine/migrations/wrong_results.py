@@ -34,7 +34,7 @@ class WrongResult(NamedTuple):
 
 # Of the rows of a stage, a run gets the first that concerns it.
 WRONG_RESULTS = (
-    WrongResult("ingest", 39, "a wrong lens, log, clock or zero of heights could pass for right, and move the map"),
+    WrongResult("ingest", 40, "a wrong lens, log or clock, or a damaged photo, could pass for right and move the map"),
     WrongResult("refine", 42, "noisy positions and a rolling shutter could turn or bend the map beyond its sigmas"),
     WrongResult("fuse", 9, "the sigmas lacked the errors of the lens, and older grids had heights up to 53 m off"),
     WrongResult("fuse", 16, "older national grids, such as EPSG:27700 or 2056, had heights 31 to 53 m off"),

@@ -44,6 +44,7 @@ FLIGHTS = TableSchema(
         Column(GEOMETRY, pa.binary(), "The footprint of its points: a MultiPolygon as WKB.", frame="dataset CRS"),
         Column("caution", pa.string(), "Why it is delivered only with --no-strict; else null.", nullable=True),
         text("checksum", "Of its file: the SHA-256, or in object storage the store's own.", nullable=True),
+        float64("takeoff_altitude_m", "m", "Of heights above take-off: their zero by the drone's tags.", nullable=True),
     ),
 )
 

@@ -19,7 +19,7 @@ from epitransfer.pipeline.core.points.geoparquet import PointDataset
 from epitransfer.pipeline.core.points.reprojection import convert_points
 from epitransfer.pipeline.core.points.selection import empty_area_error, filter_points
 from epitransfer.pipeline.core.progress import list_first, pluralize, say
-from epitransfer.pipeline.products.exports.cut_verdicts import is_fit, judge_cut, name_flight
+from epitransfer.pipeline.products.exports.cut_verdicts import have_one_takeoff, is_fit, judge_cut, name_flight
 from epitransfer.pipeline.products.exports.dataset_photos import PHOTOS_FILE
 from epitransfer.pipeline.products.exports.files import new_file, refuse_existing, temporary_folder_beside
 from epitransfer.pipeline.products.exports.flight_dataset import FlightDataset, read_footprint
@@ -153,7 +153,7 @@ def _refuse_unfit(rows: Sequence[_Row], location: str) -> None:
 
 def _refuse_several_zeros(rows: Sequence[_Row], datum: str, location: str) -> None:
     """The file would have a step between its flights that no sigma covers."""
-    if len(rows) > 1 and datum in UNCONVERTIBLE:
+    if len(rows) > 1 and datum in UNCONVERTIBLE and not have_one_takeoff(rows):
         tie = "give each a height datum with refine.control_points or refine.reference"
         raise MissingInformationError(
             "E-EXPORT-63", "each of these flights has its own zero of heights, such as its take-off",

@@ -6,15 +6,13 @@ import json
 from dataclasses import dataclass
 
 from epitransfer.pipeline.core.errors import EpiTransferError
-from epitransfer.pipeline.core.progress import list_first
 from epitransfer.pipeline.quality.acceptance import Acceptance
 from epitransfer.stages.commands.export import list_due_exports
-from epitransfer.stages.engine.changes import Cause, list_changes
 from epitransfer.stages.engine.config import Configuration
 from epitransfer.stages.engine.delivery import judge_delivery
 from epitransfer.stages.engine.registry import STAGES
 from epitransfer.stages.engine.run_folder import RunFolder
-from epitransfer.stages.engine.workflow import find_failures, stage_states
+from epitransfer.stages.engine.workflow import describe_edits, find_failures, stage_states
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +47,8 @@ def list_status_rows(folder: RunFolder, configuration: Configuration) -> dict[st
     given = json.loads(json.dumps(configuration.overrides, default=str))
     if configuration.source and folder.manifest and given != folder.workflow:
         rows["workflow"] = StatusRow("stale", f"the run has other settings than {configuration.source.file}")
-    elif edits := list_changes(folder, configuration, (), {Cause.WORKFLOW_FILE}):
-        rows["workflow"] = StatusRow("stale", f"changed: {list_first([change.name for change in edits])}")
+    elif edits := describe_edits(folder, configuration):
+        rows["workflow"] = StatusRow("stale", edits)
     return rows
 
 

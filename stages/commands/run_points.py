@@ -150,7 +150,8 @@ def add_flight(dataset: FlightDataset, flight: RunPoints, points: PointDataset) 
     check_same_results(folder)
     held = dataset.rows.get(flight.flight_id)
     name = flight.card or (held and held["name"])
-    dataset.add(points, flight.key, flight.judgement, assess(folder.facts), flight.photos, name or None)
+    takeoff_m = folder.facts.ingest.takeoff_altitude_m
+    dataset.add(points, flight.key, flight.judgement, assess(folder.facts), flight.photos, name or None, takeoff_m)
     try:
         dataset.photos.add(flight.flight_id, flight.key, _tabulate_photos(flight, points))
     except MissingInformationError as error:

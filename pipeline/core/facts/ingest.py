@@ -223,6 +223,7 @@ class IngestFacts(StageFacts):
     height_datum: str | None = None  # as logged
     map_datum: RecordedDatum | None = None  # only if it does not follow from `height_datum`
     height_datum_why: str | None = None
+    takeoff_altitude_m: float | None = None  # the zero of heights above take-off, as the drone has stated it
     files: int = 0
     origin: Origin | None = None  # None in a local frame, and without usable photos
     time_sources: dict[str, int] | None = None

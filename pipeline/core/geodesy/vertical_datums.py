@@ -33,6 +33,8 @@ RELATIVE = (TAKEOFF, LOCAL)
 CONTROL = "control"
 # Heights that cannot be converted to any other datum.
 UNCONVERTIBLE = (*RELATIVE, UNKNOWN, CONTROL)
+SAME_TAKEOFF_M = 1.0
+"""Take-off points that differ less in height count as one."""
 # Orthometric datums, and the EPSG code of their vertical CRS in metres.
 VERTICAL_EPSG: dict[str, int] = {"egm96": 5773, "egm2008": 3855, "navd88": 5703}
 DATUMS = (ELLIPSOIDAL, *VERTICAL_EPSG, *RELATIVE, UNKNOWN)

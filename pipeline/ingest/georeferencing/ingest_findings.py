@@ -18,7 +18,7 @@ from epitransfer.pipeline.core.facts import IngestFacts, Origin, PlacedBy
 from epitransfer.pipeline.core.flight import numpy_columns
 from epitransfer.pipeline.core.flight_days import DAY_NS, format_day, list_day_starts
 from epitransfer.pipeline.core.geodesy.map_datum import MapDatum
-from epitransfer.pipeline.core.geodesy.vertical_datums import UNKNOWN
+from epitransfer.pipeline.core.geodesy.vertical_datums import TAKEOFF, UNKNOWN
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.progress import format_length, list_first, pluralize
 from epitransfer.pipeline.ingest.georeferencing.ingest_tables import IngestTables
@@ -26,7 +26,7 @@ from epitransfer.pipeline.ingest.georeferencing.located_photos import LocatedPho
 from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams
 from epitransfer.pipeline.ingest.georeferencing.photo_poses import GeoreferencedPhotos
 from epitransfer.pipeline.ingest.georeferencing.position_sources import Preference
-from epitransfer.pipeline.ingest.georeferencing.sorties import describe_sorties
+from epitransfer.pipeline.ingest.georeferencing.sorties import describe_sorties, find_common_level
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import PositionTrust
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord, group_notes
 
@@ -51,6 +51,7 @@ def collect_facts(found: LocatedPhotos | IngestTables, placed: GeoreferencedPhot
         # Without a geoid, orthometric heights stay in the local frame.
         map_datum=MapDatum(source, source).to_record() if found.heights.datum == UNKNOWN != source else None,
         height_datum_why=found.heights.reason,
+        takeoff_altitude_m=find_common_level(found.records) if found.heights.datum == TAKEOFF else None,
         files=len(placed.records),
         origin=None if found.origin is None else Origin(**asdict(found.origin)),
         time_sources=dict(sorted(sources.items())),

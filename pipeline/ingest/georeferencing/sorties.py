@@ -13,6 +13,7 @@ import numpy as np
 
 from epitransfer.pipeline.core.facts import SortieFacts
 from epitransfer.pipeline.core.geodesy.enu import ecef_from_geodetic
+from epitransfer.pipeline.core.geodesy.vertical_datums import SAME_TAKEOFF_M
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
 from epitransfer.pipeline.core.geometry.groups import rows_by_group
 from epitransfer.pipeline.core.geometry.paths import LONGEST_PAUSE_S, Exposures, find_timelines
@@ -34,8 +35,6 @@ _LAST_SHORT_NUMBER, _MOST_SKIPPED = 999, 20
 _CAMERA_FOLDER = re.compile(r"(^|/)(\d{3}\w{0,5}|DJI_\d{3}[^/]*)$")
 # A landing and a new start take longer.
 _SHORTEST_BREAK_S = 60.0
-# Take-off points that differ less in height count as one, m.
-_LEAST_STEP_M = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,13 +223,23 @@ def measure_takeoff_level(photo: PhotoRecord) -> float:
     return np.nan if photo.absolute_m is None or photo.relative_m is None else photo.absolute_m - photo.relative_m
 
 
+def find_common_level(photos: Sequence[PhotoRecord]) -> float | None:
+    """The altitude of the one take-off point of all usable photos, m; None if their tags do not show one."""
+    levels_m = np.array([measure_takeoff_level(photo) for photo in photos if not photo.problem])
+    if not (len(levels_m) and np.ptp(levels_m) < SAME_TAKEOFF_M):
+        return None
+    level_m = round(float(np.median(levels_m)), 2)
+    # Some drones give the height above take-off as their altitude too.
+    return level_m if abs(level_m) >= SAME_TAKEOFF_M else None
+
+
 def is_other_level(levels_m: Floats, earlier_m: Floats) -> bool:
     """Whether two sets of `measure_takeoff_level` clearly differ."""
     both = [some[np.isfinite(some)] for some in (levels_m, earlier_m)]
     if not all(map(len, both)):
         return False
     noise_m = np.median(np.concatenate([np.abs(some - np.median(some)) for some in both]))
-    return bool(abs(np.median(both[0]) - np.median(both[1])) >= _LEAST_STEP_M + 5.0 * noise_m)
+    return bool(abs(np.median(both[0]) - np.median(both[1])) >= SAME_TAKEOFF_M + 5.0 * noise_m)
 
 
 def _find_takeoffs(time_s: Floats, levels_m: Floats) -> Ints:

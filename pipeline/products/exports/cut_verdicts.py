@@ -6,6 +6,8 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from epitransfer.pipeline.core.flight_days import is_later_day
+from epitransfer.pipeline.core.geodesy.vertical_datums import SAME_TAKEOFF_M
 from epitransfer.pipeline.core.progress import list_first
 from epitransfer.pipeline.core.versions import installed_versions
 from epitransfer.pipeline.quality.acceptance import Acceptance, Criterion
@@ -61,3 +63,12 @@ def _describe_flight(row: _Row) -> dict[str, Any]:
     described = {key: row[key] for key in ("flight_id", "name", "verdict", "accepted", "version")}
     digests = [one["sha256"] for one in json.loads(row["inputs"])[:1]]
     return described | {"photos": next(iter(digests), None)}
+
+
+def have_one_takeoff(rows: Sequence[Mapping[str, Any]]) -> bool:
+    """Whether the altitudes of some flights show one zero of heights. The weather moves them between days."""
+    levels_m = [row["takeoff_altitude_m"] for row in rows]
+    times_ns = [row["first_time"] for row in rows]
+    if None in (*levels_m, *times_ns):
+        return False
+    return max(levels_m) - min(levels_m) < SAME_TAKEOFF_M and not is_later_day(max(times_ns), min(times_ns))

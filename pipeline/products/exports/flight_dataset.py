@@ -40,6 +40,7 @@ from epitransfer.pipeline.core.files.tables import DAMAGE_ERRORS, open_parquet, 
 from epitransfer.pipeline.core.flight_label import LABEL_KEY, FlightLabel
 from epitransfer.pipeline.core.geodesy.crs import crs_height_datum
 from epitransfer.pipeline.core.geodesy.crs_texts import crs_label, join_height_axis, split_height_axis
+from epitransfer.pipeline.core.geodesy.vertical_datums import TAKEOFF
 from epitransfer.pipeline.core.points.geoparquet import GEO_VERSION, PointDataset, PointsWriter
 from epitransfer.pipeline.core.points.stac import TileFile, build_stac_collection, build_stac_item
 from epitransfer.pipeline.core.progress import say
@@ -172,11 +173,13 @@ class FlightDataset:
         errors: Assessment,
         photos: Collection[str] = (),
         name: str | None = None,
+        takeoff_altitude_m: float | None = None,
     ) -> None:
         """Adds or replaces a flight, with the digests of its `photos`. The first one gives the dataset its CRS."""
         self.crs = self.crs or points.crs
         label, file = require(points.label), self._scratch / "points.parquet"
         row = _describe_flight(points, verdict, errors) | {"key": key, "name": name}
+        row["takeoff_altitude_m"] = takeoff_altitude_m if row["height_datum"] == TAKEOFF else None
         row["file"] = self._layout.name_file(label.flight_id)
         self._read_json(_name_item(label.flight_id))
         tags = {_ROW_KEY: json.dumps(row), _PHOTOS_KEY: " ".join(sorted(shorten_digests(photos)))}

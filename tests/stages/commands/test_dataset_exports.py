@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 from urllib.parse import unquote
 
 import duckdb
@@ -20,6 +21,8 @@ from pyproj import Transformer
 
 from epitransfer import open_run
 from epitransfer.pipeline.core.errors import MissingInformationError
+from epitransfer.pipeline.ingest.georeferencing.sorties import find_common_level
+from epitransfer.pipeline.products.exports.cut_verdicts import have_one_takeoff
 from epitransfer.stages.commands.export_dataset import _refuse_several_zeros
 from tests.support.flights import copied, epitransfer
 from tests.support.renamed_runs import copy_as_flight
@@ -193,10 +196,24 @@ def test_a_cut_never_joins_two_zeros_of_heights(small_flight, tmp_path):
 
 @pytest.mark.parametrize("datum", ["takeoff", "local", "unknown", "control"])
 def test_flights_far_apart_have_two_zeros_too(datum):
-    rows = [{"flight_id": name, "name": None} for name in IDS]
+    rows = [{"flight_id": name, "name": None, "takeoff_altitude_m": None, "first_time": 0} for name in IDS]
     _refuse_several_zeros(rows[:1], datum, "")
     with pytest.raises(MissingInformationError, match="own zero"):
         _refuse_several_zeros(rows, datum, "")
+
+
+@pytest.mark.parametrize(
+    ("altitude_m", "later_h", "is_one"), [(120.4, 1, True), (132.0, 1, False), (120.0, 48, False), (None, 1, False)]
+)
+def test_only_equal_altitudes_on_one_day_show_one_takeoff(altitude_m, later_h, is_one):
+    second = {"takeoff_altitude_m": altitude_m, "first_time": later_h * 3600 * 10**9}
+    assert have_one_takeoff([{"takeoff_altitude_m": 120.0, "first_time": 0}, second]) == is_one
+
+
+@pytest.mark.parametrize(("levels_m", "found_m"), [((80.0, 80.2), 80.1), ((80.0, 92.0), None), ((0.0, 0.0), None)])
+def test_the_tags_give_the_altitude_of_one_takeoff(levels_m, found_m):
+    photos = [SimpleNamespace(absolute_m=level_m + 40.0, relative_m=40.0, problem="") for level_m in levels_m]
+    assert find_common_level(photos) == found_m
 
 
 @pytest.mark.slow

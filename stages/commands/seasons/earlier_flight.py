@@ -19,6 +19,7 @@ from epitransfer.pipeline.inputs.images.image_files import RUN_IMAGES
 from epitransfer.pipeline.inputs.readers.files import BAG_SUFFIXES, VIDEO_SUFFIXES
 from epitransfer.pipeline.products.exports.file_names import portable_stem
 from epitransfer.pipeline.products.exports.flight_dataset import shorten_digests
+from epitransfer.pipeline.products.exports.records import ExportRecord, ExportRecords
 from epitransfer.stages.commands.folder_inputs import SOURCE_KEYS
 from epitransfer.stages.commands.seasons.card_photos import CardPhoto, read_card_photos
 from epitransfer.stages.commands.seasons.earlier_photos import adds_new_ground
@@ -73,6 +74,10 @@ def set_flight_aside(season: Season, card: str) -> None:
     if (season.deliveries / card).exists():
         move(season.deliveries / card, season.deliveries / name)
     move(folder.root, season.runs / name)
+    # The next flight delivers some files of the same bytes, such as a .prj. These must not pass for this run's own.
+    records, vacated = ExportRecords(season.runs / name), (season.deliveries / card).resolve()
+    for target, record in records.read().items():
+        records.store(target, ExportRecord() if target.is_relative_to(vacated) else record)
     say(f"warning: the card holds another flight now; the run and the deliveries of the earlier one are now in {name}")
 
 

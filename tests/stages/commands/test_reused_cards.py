@@ -290,3 +290,22 @@ def test_a_bag_behind_a_url_moves_aside_only_for_another_one(tmp_path):
     assert not holds_other_flight()
     record_bag(bag, 100.0)
     assert holds_other_flight()
+
+
+@pytest.mark.parametrize("is_archived_first", [True, False])
+def test_an_earlier_run_owns_no_equal_file_of_its_successor(small_flight, tmp_path, is_archived_first):
+    (tmp_path / "season.toml").write_text(WORKFLOW.replace(".parquet", ".csv"))
+    write_flight(tmp_path / "cards/sd", small_flight / "photos", month=5, count=3)
+    succeed(tmp_path)
+    may = read_rows(tmp_path)["sd"]["flight_id"]
+    archive = tmp_path / "archive"
+    if is_archived_first:
+        (tmp_path / "deliveries/sd").rename(archive)
+    write_flight(tmp_path / "cards/sd", small_flight / "photos", month=6, count=3)
+    succeed(tmp_path)
+    if not is_archived_first:
+        (tmp_path / "deliveries" / may).rename(archive)
+    before = tree(tmp_path / "deliveries/sd")
+    assert before["points.prj"] == (archive / "points.prj").read_bytes()
+    assert epitransfer("clean", tmp_path / "runs" / may).returncode == 0
+    assert tree(tmp_path / "deliveries/sd") == before

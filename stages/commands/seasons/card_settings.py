@@ -4,20 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import filterfalse
 from pathlib import Path
 from typing import Any
 
 from epitransfer.pipeline.core.errors import EpiTransferError
 from epitransfer.pipeline.core.files.digests import digest_bytes
 from epitransfer.pipeline.core.progress import list_first
-from epitransfer.pipeline.inputs.readers.files import as_list, find_images, find_reference_files, is_url
+from epitransfer.pipeline.inputs.readers.files import find_images
 from epitransfer.stages.commands.folder_inputs import SECTION_OF_INPUT, SOURCE_KEYS
 from epitransfer.stages.commands.seasons.cards import Card, list_card_folders
 from epitransfer.stages.commands.seasons.contested_rows import RowContest
 from epitransfer.stages.commands.seasons.earlier_photos import leave_out_earlier_photos
 from epitransfer.stages.commands.seasons.layout import Season
-from epitransfer.stages.commands.seasons.shared_inputs import FlownPhotos, SharedList, select_tiles
+from epitransfer.stages.commands.seasons.shared_inputs import FlownPhotos, SharedList, list_local_tiles, select_tiles
 from epitransfer.stages.engine.config import WHOLE_SECTION, Sections, absolute_paths, load_workflow
 from epitransfer.stages.engine.registry import CONFIG_MODELS
 from epitransfer.stages.engine.run_folder import RunFolder
@@ -72,8 +71,8 @@ class CardSettings:
                 near, self._warnings[key] = select_tiles(key, given, datum, crs, self._flown)
                 if near is not None:
                     self._own[key] = near or None
-                tiles = find_reference_files([*filterfalse(is_url, as_list(self._own.get(key, given)))])
-                self._contents[key] = sorted((Path(tile).name, Path(tile).stat().st_size) for tile in tiles)
+                tiles = list_local_tiles(key, given if near is None else near)
+                self._contents[key] = sorted((tile.name, tile.stat().st_size) for tile in tiles)
 
     def give_up_input(self, code: str) -> bool:
         """Does without the shared input that an error is about; returns False if there is none."""

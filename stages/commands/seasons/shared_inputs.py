@@ -61,6 +61,12 @@ class FlownPhotos:
         return FlownPhotos(self.card, self.other_cards, self.images or frames["image"].to_pylist(), some_deg)
 
 
+def list_local_tiles(key: str, given: str | Sequence[str]) -> set[Path]:
+    """The files on a disk that a run reads for this value of `score.lidar` or `refine.reference`."""
+    local = [name for name in as_list(given) if not is_url(name)]
+    return {*map(Path, find_tiles(local) if key == "score.lidar" else find_reference_files(local))}
+
+
 def select_tiles(
     key: str, given: str | Sequence[str], height_datum: str | None, crs: str | None, flown: FlownPhotos
 ) -> tuple[list[str] | None, list[str]]:
@@ -70,7 +76,7 @@ def select_tiles(
     """
     local = [name for name in as_list(given) if not is_url(name)]
     remote = [name for name in as_list(given) if is_url(name)]
-    usual = {*map(Path, find_tiles(local) if key == "score.lidar" else find_reference_files(local))}
+    usual = list_local_tiles(key, given)
     # A score leaves out the rasters beside LiDAR tiles, but another site may have only a raster.
     files = sorted(usual | {*map(Path, find_reference_files(local))})
     near = [*filter(is_packed, files)]

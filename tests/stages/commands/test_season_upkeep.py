@@ -7,7 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+import numpy as np
 import pytest
+import rasterio
 
 from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.flights import epitransfer, tree
@@ -83,6 +85,10 @@ def mapped(small_flight, tmp_path_factory):
     rows = [*list_control_rows(small_flight, "may/"), *list_control_rows(small_flight, "cards/april/")]
     (folder / "list.txt").write_text("\n".join(["EPSG:32617+5773", *rows, ""]))
     shutil.copytree(small_flight / "lidar", folder / "tiles")
+    # This one lies near the far site, and only its score finds that it lies beside the map.
+    place = {"crs": "EPSG:32627+5773", "transform": rasterio.Affine(1.0, 0.0, 739200.0, 0.0, -1.0, 4153900.0)}
+    with rasterio.open(folder / "tiles/far.tif", "w", "GTiff", 9, 9, 1, dtype="float32", **place) as file:
+        file.write(np.full((9, 9), 150.0), 1)
     workflow = STAGES.replace("[refine]", '[refine]\ncontrol_points = "list.txt"') + '[score]\nlidar = "tiles"\n'
     (folder / "season.toml").write_text(workflow + '[export]\nfiles = [{ to = "points.parquet" }]\n')
     succeed(folder, *OPTIONS, "--dataset", folder / "all")
@@ -117,6 +123,7 @@ CHANGES = {
     "a setting of a card": (lambda at: (at / "cards/may.toml").write_text("[fuse]\nvoxel_m = 1"), ["may"]),
     "a shared control row": (lambda at: edit(at / "list.txt", "may/", "cards/april/"), ["may"]),
     "a shared tile": (lambda at: shutil.copy(min((at / "tiles").iterdir()), at / "tiles/new.laz"), ["may"]),
+    "a tile that was given up": (lambda at: shutil.copy(at / "tiles/far.tif", at / "tiles/new.tif"), ALL[:2]),
     "a lost delivery": (lambda at: (at / "deliveries/may/points.parquet").unlink(), ["may"]),
     "a lost run": (lambda at: shutil.rmtree(at / "runs/may"), ["may"]),
     "a lost catalogue": (lambda at: (at / "flights.parquet").unlink(), ALL),

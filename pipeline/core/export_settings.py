@@ -79,16 +79,11 @@ OWN_PRODUCT = ProductOptions()
 
 
 class SurfaceCut(NamedTuple):
-    """What decides the heights of a delivered surface."""
+    """What decides the heights of a delivered surface or terrain."""
 
+    product: Product  # one of these two
     cell_m: float | None
     max_quality: int | None
-
-
-def find_surface_cut(product: Product | None, cell_m: float | None, max_quality: int | None) -> SurfaceCut | None:
-    """That of the surface in a file; None if it has none. In a web map, the cell is only that of the mosaics."""
-    cuts = {Product.SURFACE: SurfaceCut(cell_m, max_quality), Product.WEBMAP: SurfaceCut(None, max_quality)}
-    return cuts.get(product) if product else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,10 +201,21 @@ class ExportFile(ExportOptions):
         return {name: extra["only"].format(product=product) for name, extra in extras.items() if extra}
 
     @property
-    def surface(self) -> SurfaceCut | None:
-        """As `find_surface_cut`. A GeoTIFF has the surface by default."""
-        is_default = not (self.product or self.index) and self.to.lower().endswith((".tif", ".tiff"))
-        return find_surface_cut(Product.SURFACE if is_default else self.product, self.cell, self.max_quality)
+    def surfaces(self) -> list[SurfaceCut]:
+        """The surface and the terrain whose heights the file gives. Points on the ground are tested as points."""
+        suffix = Path(self.to).suffix.lower()
+        is_raster = suffix in (".tif", ".tiff")
+        by_suffix = Product.SURFACE if is_raster else Product.CONTOURS if suffix == ".dxf" else Product.POINTS
+        product = self.product or (Product.INDEX if self.index else by_suffix)
+        cells_m: dict[Product, dict[Product, float | None]] = {
+            Product.SURFACE: {Product.SURFACE: self.cell},
+            Product.TERRAIN: {Product.TERRAIN: self.cell} if is_raster else {},
+            Product.CONTOURS: {Product.TERRAIN: self.cell},
+            Product.HEIGHTS: {Product.SURFACE: self.cell, Product.TERRAIN: None},
+            # Its cell is only that of the mosaics.
+            Product.WEBMAP: {Product.SURFACE: None, Product.TERRAIN: None},
+        }
+        return [SurfaceCut(one, cell_m, self.max_quality) for one, cell_m in cells_m.get(product, {}).items()]
 
 
 class ExportConfig(BaseModel):
@@ -237,5 +243,5 @@ class ExportConfig(BaseModel):
 
     @property
     def surfaces(self) -> list[SurfaceCut]:
-        """Those in its files."""
-        return [file.surface for file in self.files if file.surface]
+        """The surfaces and terrains in its files."""
+        return [cut for file in self.files for cut in file.surfaces]

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
+from epitransfer.pipeline.core.export_settings import Product, SurfaceCut
 from epitransfer.pipeline.core.facts import NO_FIT, FlownCoverage, RunFacts
 from epitransfer.pipeline.core.progress import list_first, pluralize
 from epitransfer.pipeline.quality.acceptance import Acceptance, Criterion
@@ -45,6 +46,7 @@ _PER_SHARE = {"": 1.0, "%": 100.0}
 _IMPROVE = "add control points (refine.control_points), or tie the map to LiDAR (refine.reference)"
 _CHECK_REFERENCE = "either the reference or the map is wrong: check the reference, and remove it from [score] if it is"
 _MOST_NAMES = 4
+_SurfaceErrors = Mapping[SurfaceCut, Mapping[str, float]]
 
 
 def _parse_limit(units: Mapping[str, float], example: str, given: Any) -> Any:
@@ -95,29 +97,31 @@ class AcceptConfig(BaseModel):
 
 
 def check_acceptance(
-    config: AcceptConfig, facts: RunFacts, judgement: Judgement | None, surfaces: Sequence[Mapping[str, float]] = ()
+    config: AcceptConfig, facts: RunFacts, judgement: Judgement | None, surfaces: _SurfaceErrors | None = None
 ) -> Acceptance:
     """Tests a map against the limits. A figure that is not known fails.
 
-    `surfaces` has the errors of each delivered surface at the checkpoints, m, by their names.
+    `surfaces` has the errors of each delivered surface and terrain at the checkpoints, m, by their names.
     """
     if judgement is None:
         return Acceptance((Criterion(False, "the run has no finished map"),))
     criteria = list(_list_criteria(config, facts, judgement))
     if config.vertical_m and not is_unusable(judgement):
-        criteria += _check_surfaces(surfaces, config.vertical_m)
+        for product in (Product.SURFACE, Product.TERRAIN):
+            criteria += _check_surfaces(product, surfaces or {}, config.vertical_m)
     return Acceptance(tuple(criteria))
 
 
-def _check_surfaces(surfaces: Sequence[Mapping[str, float]], limit_m: float) -> Iterator[Criterion]:
+def _check_surfaces(product: Product, surfaces: _SurfaceErrors, limit_m: float) -> Iterator[Criterion]:
     """The worst decides. A checkpoint is otherwise measured at its marks, which a surface smooths over."""
-    if not (measured := [*filter(None, map(measure_open_rmse, surfaces))]):
+    errors_m = (errors_m for cut, errors_m in surfaces.items() if cut.product is product)
+    if not (measured := [*filter(None, map(measure_open_rmse, errors_m))]):
         return
     rmse_m, count = max(measured)
     finding = f"has an RMSE of {_format_beside(rmse_m, limit_m)} m at {pluralize(count, 'checkpoint')}"
     limit = f"accept.vertical_m = {float(f'{limit_m:.6g}')}"
-    remedy = "make the surface from [dense] points and in its own cells, or deliver only the points"
-    yield Criterion(rmse_m <= limit_m, f"the delivered surface {finding} ({limit})", remedy)
+    remedy = f"make the {product} from [dense] points and in its own cells, or deliver only the points"
+    yield Criterion(rmse_m <= limit_m, f"the delivered {product} {finding} ({limit})", remedy)
 
 
 def _list_criteria(config: AcceptConfig, facts: RunFacts, judgement: Judgement) -> Iterator[Criterion]:

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from epitransfer.pipeline.core.export_settings import Product, SurfaceCut, find_surface_cut
+from epitransfer.pipeline.core.export_settings import Product, SurfaceCut
 from epitransfer.pipeline.core.files.digests import digest_json
 from epitransfer.pipeline.core.files.temporary_folders import safely_named
 from epitransfer.pipeline.core.lengths import label_lengths
@@ -97,18 +97,17 @@ class Exporter:
         self._executor = executor
         self._scheduler = scheduler or Scheduler(is_parallel=False)
         self._strict = strict
-        self._clearances: dict[SurfaceCut | None, Clearance] = {}
+        self._clearances: dict[tuple[SurfaceCut, ...], Clearance] = {}
 
-    def judge(self, surface: SurfaceCut | None = None) -> Clearance:
-        """The finished map, with a surface beside those of its workflow."""
-        if surface not in self._clearances:
-            surfaces = [surface] if surface else []
-            self._clearances[surface] = judge_delivery(self._folder, strict=self._strict, surfaces=surfaces)
-        return self._clearances[surface]
+    def judge(self, surfaces: tuple[SurfaceCut, ...] = ()) -> Clearance:
+        """The finished map, with surfaces and terrains beside those of its workflow."""
+        if surfaces not in self._clearances:
+            self._clearances[surfaces] = judge_delivery(self._folder, strict=self._strict, surfaces=surfaces)
+        return self._clearances[surfaces]
 
     def _clear(self, request: ExportRequest) -> Judgement | None:
         """What a file states of its map; raises the refusal."""
-        clearance = self.judge(find_surface_cut(request.product, request.cell, request.max_quality))
+        clearance = self.judge(request.surfaces)
         return clearance.require() if request.row.passes_door else clearance.judgement
 
     def _trace(self, request: ExportRequest, same_crs: Collection[Path] = ()) -> Provenance:

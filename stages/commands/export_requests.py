@@ -16,6 +16,7 @@ from epitransfer.pipeline.core.export_settings import (
     Index,
     Product,
     ProductOptions,
+    SurfaceCut,
     VolumeBase,
     parse_base,
 )
@@ -40,6 +41,7 @@ class ExportRequest(ExportOptions):
     base: VolumeBase | None  # of volumes
     index: Index | None
     classes: tuple[PointClass, ...]  # of the points to write; none for all
+    surfaces: tuple[SurfaceCut, ...]  # that `[accept]` tests for this file
     overwrite: bool
     renews: bool  # as in `Provenance`
 
@@ -118,6 +120,7 @@ def check_request(run: Path, file: ExportFile, *, overwrite: bool = False, renew
         "base": parse_base(file.base) if "base" in options else None,
         "index": Index(index if index in list(Index) else Index.NDVI) if "index" in options else None,
         "classes": () if file.classes is None else parse_classes(file.classes),
+        "surfaces": tuple(file.surfaces),
     }
     request = ExportRequest.model_construct(**(dict(file) | parsed), overwrite=overwrite, renews=renews)
     _check_options(request, dict(file) | {"index": index, "area": request.area})

@@ -9,7 +9,6 @@ from tempfile import TemporaryDirectory
 
 from epitransfer.pipeline.core.errors import EpiTransferError, OutOfDateError, UnusableMapError, quote
 from epitransfer.pipeline.core.export_settings import SurfaceCut
-from epitransfer.pipeline.core.facts import RunFacts
 from epitransfer.pipeline.core.flight_label import MAP_STAGES
 from epitransfer.pipeline.core.progress import list_first
 from epitransfer.pipeline.core.stage_records import replaced_inputs
@@ -88,21 +87,23 @@ def find_acceptance(
     facts = folder.facts
     judgement = folder.judgement
     delivered = [*(configuration.value("export.surfaces") or ()), *surfaces]
-    errors_m = _measure_surfaces(folder, facts, delivered) if judgement and limits.vertical_m else []
+    errors_m = _measure_surfaces(folder, configuration, delivered) if judgement and limits.vertical_m else {}
     return check_acceptance(limits, facts, judgement, errors_m)
 
 
-def _measure_surfaces(folder: RunFolder, facts: RunFacts, cuts: list[SurfaceCut]) -> list[Mapping[str, float]]:
-    """The errors of each surface at the checkpoints, by their names."""
-    if not (cuts and facts.checkpoint_places_m and folder.output_path("points").is_dir()):
-        return []
+def _measure_surfaces(
+    folder: RunFolder, configuration: Configuration, cuts: list[SurfaceCut]
+) -> dict[SurfaceCut, Mapping[str, float]]:
+    """The errors of each surface and terrain at the checkpoints, by their names."""
+    if not (cuts and folder.facts.checkpoint_places_m and folder.output_path("points").is_dir()):
+        return {}
     # Slow to import, and few runs need them.
     from epitransfer.pipeline.core.workers.work import Work  # noqa: PLC0415
     from epitransfer.stages.engine.surfaces import measure_at_checkpoints  # noqa: PLC0415
 
     with TemporaryDirectory() as scratch:
         work = Work(scratch=Path(scratch))
-        return [measure_at_checkpoints(folder, cut, work) for cut in dict.fromkeys(cuts)]
+        return {cut: measure_at_checkpoints(folder, configuration, cut, work) for cut in dict.fromkeys(cuts)}
 
 
 def _find_outdated(folder: RunFolder, configuration: Configuration) -> OutOfDateError | None:

@@ -242,7 +242,8 @@ class RunPlan:
         if report := self._stages.get("report"):
             if self._is_from_file and (orthophoto := self._products.get(("orthophoto", OWN_PRODUCT))):
                 orthophoto.users.append(self.may_export)
-            others.append(replace(report, needs=[*report.needs, *(one for one in own if one.name in _REPORTED)]))
+            shown = [*self._list_map_tasks(), *(one for one in own if one.name in _REPORTED)]
+            others.append(replace(report, needs=[*report.needs, *shown]))
         # Orthophoto and mesh take longest.
         self._scheduler.run([*stages, *sorted(own, key=lambda task: task.name in ("terrain", "classes")), *others])
 

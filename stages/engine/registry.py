@@ -281,17 +281,17 @@ def list_needs(name: str) -> list[str]:
     ]
 
 
-def tests_surface(configuration: Configuration) -> bool:
-    """Whether `[accept]` needs the stage `surface`: for the coverage, or for the heights of a delivered surface."""
-    tests_heights = configuration.value("accept.vertical_m") and configuration.value("export.surfaces")
-    return bool(tests_heights) or configuration.value("accept.coverage") is not None
+def list_tested_products(configuration: Configuration) -> list[str]:
+    """The stages of products that `[accept]` needs: for the coverage, or for the heights that are delivered."""
+    cuts = configuration.value("accept.vertical_m") and configuration.value("export.surfaces")
+    if any(cut.product is Product.TERRAIN and not cut.max_quality for cut in cuts or ()):
+        return ["surface", "terrain"]
+    return ["surface"] if cuts or configuration.value("accept.coverage") is not None else []
 
 
 def list_judged_stages(configuration: Configuration) -> list[str]:
     """The stages of a workflow that decide its verdict, and whether `[accept]` passes."""
-    others = {*PRODUCTS, "sensitivity", "report"}
-    if tests_surface(configuration):
-        others.remove("surface")
+    others = {*PRODUCTS, "sensitivity", "report"}.difference(list_tested_products(configuration))
     return [name for name in STAGES if name in configuration.sections and name not in others]
 
 

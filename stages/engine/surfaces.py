@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -13,7 +14,7 @@ import shapely
 from pyproj import CRS
 
 from epitransfer.pipeline.core.errors import EmptyResultError
-from epitransfer.pipeline.core.export_settings import ProductOptions, SurfaceCut
+from epitransfer.pipeline.core.export_settings import Product, ProductOptions, SurfaceCut
 from epitransfer.pipeline.core.files.layout import DENSE_DEPTH, PRODUCTS
 from epitransfer.pipeline.core.files.tables import count_rows, read_table
 from epitransfer.pipeline.core.flight import Flight
@@ -33,9 +34,11 @@ from epitransfer.pipeline.products.rasters.free_space import locate_eyes
 from epitransfer.pipeline.products.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
 from epitransfer.pipeline.products.rasters.surface import Surface, identify_points
 from epitransfer.pipeline.products.rasters.unseen import DepthMap, list_depth_maps
-from epitransfer.stages.engine.registry import STAGES
+from epitransfer.stages.engine.config import Configuration
+from epitransfer.stages.engine.registry import STAGES, with_product_sections
 from epitransfer.stages.engine.results import can_use_dense_points, check_unchanged, load_points, read_geoid
 from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.runner import stage_state
 
 if TYPE_CHECKING:
     from epitransfer.pipeline.products.classes.class_map import ClassMap
@@ -44,6 +47,8 @@ SITE_FILE = "site.npz"
 """The outline of the site, in the output of the stage `surface`."""
 MARGIN_M = 15.0
 """Of the map around an area: for what hides it, and for the gaps at its edge."""
+# The surface ends with the site if that has this share of the points. Photos from the ground look down on fewer.
+_LEAST_SHARE = 0.5
 _POSES = ("frames", "refined_cameras", "poses")
 
 
@@ -184,14 +189,54 @@ def open_surface(folder: RunFolder, points: PointDataset, work: Work, max_qualit
     return surface.with_site(site) if site else surface
 
 
-def measure_at_checkpoints(folder: RunFolder, cut: SurfaceCut, work: Work) -> dict[str, float]:
-    """The errors of the heights of a delivered surface, m, by the names of the checkpoints."""
+def measure_at_checkpoints(
+    folder: RunFolder, configuration: Configuration, cut: SurfaceCut, work: Work
+) -> dict[str, float]:
+    """The errors of the heights of a delivered surface or terrain, m, by the names of the checkpoints."""
     points = load_points(folder, dense=can_use_dense_points(folder))
     cell = cut.cell_m and cut.cell_m / float(metres_per_unit(points.crs)[0])
-    surface = open_surface(folder, points, work, cut.max_quality).with_cell(cell)
+    surface = open_surface(folder, points, work, cut.max_quality)
+    configuration = with_product_sections(configuration)
+    # Checkpoints beyond the site are in no file, whether or not the run has kept its outline.
+    fill_holes = configuration.value("surface.fill_holes")
+    if site := surface.site or find_site(folder, points, surface, work, fill_holes=fill_holes):
+        surface = surface.with_site(site)
     in_enu_m = folder.facts.checkpoint_places_m
-    places = load_transform(folder, points).crs_from_enu(np.array([*in_enu_m.values()]))
-    return surface.measure_errors(dict(zip(in_enu_m, places, strict=True)))
+    in_crs = load_transform(folder, points).crs_from_enu(np.array([*in_enu_m.values()]))
+    places = dict(zip(in_enu_m, in_crs, strict=True))
+    if cut.product is Product.SURFACE:
+        return surface.with_cell(cell).measure_errors(places)
+
+    from epitransfer.pipeline.products.rasters.terrain import TerrainModel, build_terrain, cut_to_site  # noqa: PLC0415 - slow
+
+    made = folder.output_path(PRODUCTS["terrain"])
+    state = stage_state(STAGES["terrain"], folder, configuration)
+    if not cut.max_quality and state.status == "fresh" and made.is_dir():
+        terrain = TerrainModel.load(made, points.crs)
+    else:
+        try:
+            terrain = build_terrain(surface.points, work)
+        except EmptyResultError:
+            # Without ground, no terrain is delivered.
+            return {}
+        if site and site.holes is not None:
+            terrain = cut_to_site(terrain, site)
+    return terrain.measure_errors(places, cell, surface.measure_errors(places))
+
+
+def find_site(
+    folder: RunFolder, points: PointDataset, surface: Surface, work: Work, *, fill_holes: bool
+) -> SiteOutline | None:
+    """The outline of the site, with its holes if the surface ends there. A wall or a room has no site around it."""
+    from epitransfer.pipeline.products.rasters.ortho.views import outline_surface  # noqa: PLC0415 - slow
+
+    with suppress(EmptyResultError):
+        if flight := load_posed_photos(folder):
+            site = outline_surface(flight, load_transform(folder, points), surface.points, surface, work)
+            if site.share <= _LEAST_SHARE:
+                return site.outline
+            return site.outline.with_holes((surface.overview.measure_share(site.grid) > 0.5) | fill_holes)
+    return None
 
 
 def load_site(folder: RunFolder, points: PointDataset) -> SiteOutline | None:

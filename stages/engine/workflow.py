@@ -50,7 +50,7 @@ from epitransfer.stages.engine.registry import (
     OPTIONAL_STAGES,
     STAGES,
     list_needs,
-    tests_surface,
+    list_tested_products,
     with_product_sections,
 )
 from epitransfer.stages.engine.run_folder import RunFolder
@@ -95,9 +95,9 @@ def resolve_settings(layers: Iterable[tuple[str, Sections]]) -> Configuration:
             say(f"note: {note} ({origin})")
         translated.append((origin, sections))
     configuration = resolve_configuration(translated, CONFIG_MODELS)
-    if not tests_surface(configuration):
+    if not (tested := list_tested_products(configuration)):
         return configuration
-    return resolve_configuration([*translated, ("default", {"surface": {}})], CONFIG_MODELS)
+    return resolve_configuration([*translated, ("default", {name: {} for name in tested})], CONFIG_MODELS)
 
 
 def resolve_workflow(file: Path, by_hand: Iterable[tuple[str, Sections]] = ()) -> Configuration:

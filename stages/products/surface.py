@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from epitransfer.pipeline.core.errors import EmptyResultError
 from epitransfer.pipeline.core.export_settings import OWN_PRODUCT, ProductOptions
-from epitransfer.pipeline.core.facts import FlownCoverage, SurfaceFacts
+from epitransfer.pipeline.core.facts import FlownCoverage, SurfaceFacts, require
 from epitransfer.pipeline.core.files.layout import PRODUCTS
 from epitransfer.pipeline.core.flight import numpy_columns
 from epitransfer.pipeline.core.geodesy.units import metres_per_unit
@@ -16,7 +14,7 @@ from epitransfer.pipeline.core.points.selection import NearPoints, describe_poin
 from epitransfer.pipeline.products.rasters.array_store import ArrayStore
 from epitransfer.pipeline.products.rasters.coverage import describe_cover
 from epitransfer.pipeline.products.rasters.flown_ground import FLOWN_FILE, find_flown_ground
-from epitransfer.pipeline.products.rasters.ortho.views import outline_surface, sample_surface_points
+from epitransfer.pipeline.products.rasters.ortho.views import sample_surface_points
 from epitransfer.pipeline.products.rasters.placed_photos import place_photos
 from epitransfer.pipeline.products.rasters.surface import Surface, identify_points
 from epitransfer.pipeline.products.settings import SurfaceConfig
@@ -26,14 +24,12 @@ from epitransfer.stages.engine.surfaces import (
     MARGIN_M,
     SITE_FILE,
     build_surface,
+    find_site,
     load_all_photos,
     load_posed_photos,
     load_product_points,
     load_transform,
 )
-
-# The surface ends with the site if that has this share of the points. Photos from the ground look down on fewer.
-_LEAST_SHARE = 0.5
 
 
 def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
@@ -43,17 +39,12 @@ def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_P
     points = select_quality(whole, options.max_quality)
     surface = build_surface(folder, whole, points, ArrayStore((output,)), context)
     outside_share = 0.0
-    # The surface of a wall or a room has no site around it.
-    with suppress(EmptyResultError):
-        if flight := load_posed_photos(folder):
-            site = outline_surface(flight, load_transform(folder, whole), points, surface, context)
-            outline = site.outline
-            if site.share > _LEAST_SHARE:
-                outline = outline.with_holes((surface.overview.measure_share(site.grid) > 0.5) | config.fill_holes)
-                sample = sample_surface_points(surface, len(flight.images), context)
-                outside_share = outline.measure_outside(numpy_columns(sample, ("x", "y")))
-            outline.save(output / SITE_FILE)
-            surface = surface.with_site(outline)
+    if site := find_site(folder, whole, surface, context, fill_holes=config.fill_holes):
+        site.save(output / SITE_FILE)
+        if site.holes is not None:
+            sample = sample_surface_points(surface, len(require(load_posed_photos(folder)).images), context)
+            outside_share = site.measure_outside(numpy_columns(sample, ("x", "y")))
+        surface = surface.with_site(site)
     surface.prepare(context, near.area)
     coverage = surface.count_coverage(near.area, context)
     cell_m = surface.grid.cell * float(metres_per_unit(points.crs)[0])

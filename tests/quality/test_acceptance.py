@@ -3,6 +3,7 @@
 import pytest
 
 from epitransfer.pipeline.core.errors import UsageError
+from epitransfer.pipeline.core.export_settings import ExportFile, Product, SurfaceCut
 from epitransfer.pipeline.core.facts import RunFacts
 from epitransfer.pipeline.quality.accept_limits import AcceptConfig, check_acceptance
 from epitransfer.pipeline.quality.findings import Doubt
@@ -140,9 +141,28 @@ def test_a_prediction_that_a_small_score_refutes_passes_no_limit(registration, r
     assert {key for key in keys if not check(facts=facts, **{key: 50.0}).is_accepted} == refuted
 
 
-def test_the_worst_surface_decides_at_the_open_checkpoints():
+@pytest.mark.parametrize("product", [Product.SURFACE, Product.TERRAIN])
+def test_the_worst_surface_decides_at_the_open_checkpoints(product):
     facts = RunFacts.of({"ingest": {"height_datum": "ellipsoidal"}, "fuse": {"accuracy": ACCURACY}})
-    surfaces = [{"a": 0.1}, {"a": 0.1, "b": -1.0, "c": 0.1, "d": 1.0, "VVA-1": 9.0}, {}]
+    errors_m = [{"a": 0.1}, {"a": 0.1, "b": -1.0, "c": 0.1, "d": 1.0, "VVA-1": 9.0}, {}]
+    surfaces = {SurfaceCut(product, cell_m, None): one for cell_m, one in enumerate(errors_m)}
     passed = [check_acceptance(AcceptConfig(vertical_m=limit_m), facts, GOOD, surfaces) for limit_m in (0.71, 0.72)]
     assert [one.is_accepted for one in passed] == [False, True]
-    assert "at 4 checkpoints" in passed[0].reason
+    assert f"{product} has an RMSE of 0.711 m at 4 checkpoints" in passed[0].reason
+
+
+@pytest.mark.parametrize(
+    ("to", "product", "tested"),
+    [
+        ("a.TIF", None, {"surface": 2.0}),
+        ("a.tif", "terrain", {"terrain": 2.0}),
+        ("a.laz", "terrain", {}),
+        ("a.dxf", None, {"terrain": 2.0}),
+        ("a.gpkg", "contours", {"terrain": 2.0}),
+        ("a.tif", "heights", {"surface": 2.0, "terrain": None}),
+        ("site", "webmap", {"surface": None, "terrain": None}),
+        ("a.tif", "orthophoto", {}),
+    ],
+)
+def test_each_file_with_heights_names_what_is_tested(to, product, tested):
+    assert {cut.product: cut.cell_m for cut in ExportFile(to=to, product=product, cell=2.0).surfaces} == tested

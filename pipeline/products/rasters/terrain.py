@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
@@ -55,6 +55,8 @@ _HIDDEN_CELLS = (8, 32)
 _LEAST_GROWTH, _UNKNOWN_GROWTH = 0.005, 0.1
 # Ground with a local sigma up to this is bare.
 _FIRM_M = 0.1
+# A surveyed point this high above the terrain stands on something, even if the cell beside that is ground.
+_ROOF_M = 2.0
 _LAYERS = ("height", "sigma_local_m", "sigma_m", "measured", "mapped", "unseen_m")
 
 
@@ -99,6 +101,29 @@ class TerrainModel:
     def sample(self, layer: AnyArray, xy: Floats) -> AnyArray:
         """A layer at places (..., 2); numbers are interpolated."""
         return _sample(self.grid, layer, xy)
+
+    def measure_errors(
+        self, places: Mapping[str, Floats], cell: float | None, surface_errors_m: Mapping[str, float]
+    ) -> dict[str, float]:
+        """The height minus that of each named place (3,) on the ground, m, as a file with these cells has it.
+
+        A place on a roof is left out. So is one on a lower thing that the surface has, where the terrain is spanned.
+        """
+        errors_m = {}
+        unit_m = metres_per_unit(self.crs)[2]
+        west, south, east, north = self.grid.box
+        for name, place in places.items():
+            x, y, z = place
+            if not (west <= x <= east and south <= y <= north and self.sample(self.mapped, place[None]).item()):
+                continue
+            grid = Grid.covering((x, y, x, y), cell).padded(1) if cell else self.grid
+            heights = self.sample(self.height, np.stack(np.meshgrid(*grid.centres()), -1)) if cell else self.height
+            rise_m = (z - self.sample(self.height, place[None]).item()) * unit_m
+            surface_rise_m = rise_m + surface_errors_m.get(name, -rise_m)
+            is_spanned = not self.sample(self.measured, place[None]).item()
+            if rise_m < _ROOF_M and not (is_spanned and min(rise_m, surface_rise_m) > GROUND_M):
+                errors_m[name] = float((_sample(grid, heights, place[None]).item() - z) * unit_m)
+        return errors_m
 
     def is_ground(self, table: pa.Table) -> Bools:
         """Which points of a table lie on the ground; those of the worst quality never do."""

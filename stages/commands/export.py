@@ -131,9 +131,13 @@ def export_product(
 
             return export_dataset(source, request, flights, overwrite=overwrite, strict=strict)
         from epitransfer.stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and only for a run
+        from epitransfer.stages.engine.workflow import remake_matches  # noqa: PLC0415
 
-        request.check_unit(RunFolder(run).facts.ingest)
-        asks_for_unused = request.product is Product.DENSE and "dense" in RunFolder(run).unused_stages
+        folder = RunFolder(run)
+        request.check_unit(folder.facts.ingest)
+        if request.product is Product.PAIR:
+            remake_matches(folder, jobs)
+        asks_for_unused = request.product is Product.DENSE and "dense" in folder.unused_stages
         with open_exporter(run, jobs, scheduler, strict=strict, shows_unused=asks_for_unused) as exporter:
             return exporter.write(request)
 
@@ -196,8 +200,12 @@ def check_exports(folder: RunFolder, configuration: Configuration) -> list[Expor
             if uploads and is_changed:
                 uploads.check(destination.list_whole_files())
         except UsageError as error:
-            if error.code == "E-EXPORT-04" and not Path(error.where).is_relative_to(folder.root.resolve()):
-                error.hint += ". If it belongs to another run, deliver into RUN/exports: --set export.folder=none"
+            is_outside = not Path(error.where).is_relative_to(folder.root.resolve())
+            # A season chooses the folder of each flight itself.
+            if error.code == "E-EXPORT-04" and is_outside and not (configuration.source and configuration.source.card):
+                error.hint += (
+                    ". If it is of another run, deliver into RUN/exports: epitransfer run --set export.folder=none"
+                )
             raise
     return requests
 

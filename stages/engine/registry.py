@@ -246,7 +246,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        32,
+        33,
         ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", PRODUCTS["surface"], "scores", "sensitivity", *_AS_READ),

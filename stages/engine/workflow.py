@@ -327,6 +327,14 @@ def run_stages(
     return records
 
 
+def remake_matches(folder: RunFolder, jobs: int) -> None:
+    """Writes the matches again if `clean --intermediate` has deleted them, and if they would be the same."""
+    if "matches" in folder.cleaned:
+        configuration = stored_configuration(folder)
+        if _configured_states(folder, configuration, "match", needs_sources=True)["match"].status == "fresh":
+            run_stages(folder, configuration, ["match"], jobs=jobs, is_brief=True)
+
+
 def write_report(folder: RunFolder, configuration: Configuration, jobs: int) -> dict[str, Any]:
     """Runs the stage `report`, also if the workflow does not name it, and returns its record. The workflow stays."""
     sections = {"report": {}, **{name: dict(section) for name, section in configuration.overrides.items()}}

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from epitransfer.pipeline.core.errors import EpiTransferError
+from epitransfer.pipeline.core.files.text_encodings import decode_text
 from epitransfer.stages.engine.config import (
     WHOLE_SECTION,
     Sections,
@@ -62,7 +63,8 @@ def list_edited_settings(folder: RunFolder) -> Iterator[tuple[str, str]]:
     file_name = Path(folder.source.file).name + (" or its card's file" if folder.source.card else "")
     stored = [("run folder", mend_stored_limits(folder.workflow))]
     try:
-        _, edits = read_edits(folder)
+        present, edits = read_edits(folder)
+        yield from _list_corrected_lists(folder, present)
         if not edits:
             return
         then, now = (_resolve(layers) for layers in (stored, [*stored, *edits]))
@@ -75,6 +77,18 @@ def list_edited_settings(folder: RunFolder) -> Iterator[tuple[str, str]]:
         elif name in now:
             keys = (f"{name}.{key}" for key in now[name] if now[name][key] != then[name][key])
             yield from ((key, f"{key} in {file_name}") for key in keys)
+
+
+def _list_corrected_lists(folder: RunFolder, source: WorkflowSource) -> Iterator[tuple[str, str]]:
+    """A season gives a flight a copy of its rows of a shared list, in a folder with the name of the setting."""
+    for section in ("refine", "score") if source.card and Path(source.card).is_dir() else ():
+        key = f"{section}.control_points"
+        copy = Path(folder.workflow.get(section, {}).get("control_points", ""))
+        shared = Path(source.file).parent / str((source.typed or {}).get(section, {}).get("control_points"))
+        if copy.parent.name == key and copy.is_file() and shared.is_file():
+            used, listed = ({*decode_text(file.read_bytes()).splitlines()} for file in (copy, shared))
+            if used - listed - {""}:
+                yield key, shared.name
 
 
 def _resolve(layers: list[_Layer]) -> Sections:

@@ -78,7 +78,7 @@ def _update_datasets(season: Season, mapped: Sequence[str], waiting: set[str]) -
     with open_datasets(season) as datasets:
         for flight, dataset in product(unfit, datasets.all):
             withhold_flight(flight, dataset, set_aside, {*mapped, *waiting})
-        flights, copies = _set_copies_aside(flights, datasets.all, waiting)
+        flights, copies = set_copies_aside(flights, datasets.all, waiting)
         flights, twins = _set_twins_aside(_put_usual_first(flights))
         for flight in flights:
             warn_of_flight(flight)
@@ -114,7 +114,7 @@ def _store(
     return stored, refused
 
 
-def _set_copies_aside(
+def set_copies_aside(
     flights: Sequence[RunPoints], datasets: Sequence[FlightDataset], waiting: set[str]
 ) -> tuple[list[RunPoints], dict[str, str]]:
     """Of several cards with one flight, that with most photos counts; a copy's name is usually the longer one.

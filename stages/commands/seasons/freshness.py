@@ -14,7 +14,7 @@ from epitransfer.stages.commands.run_check import check_run
 from epitransfer.stages.commands.run_points import open_run_points
 from epitransfer.stages.commands.seasons.card_settings import CardSettings
 from epitransfer.stages.commands.seasons.cards import Card, list_names, open_card
-from epitransfer.stages.commands.seasons.collection import _set_copies_aside
+from epitransfer.stages.commands.seasons.collection import set_copies_aside
 from epitransfer.stages.commands.seasons.datasets import read_datasets
 from epitransfer.stages.commands.seasons.last_call import LastCall
 from epitransfer.stages.commands.seasons.layout import Season
@@ -129,7 +129,7 @@ def _check_dataset(season: Season, fresh: Sequence[str], cards: Sequence[str]) -
     try:
         datasets = read_datasets(season)
         flights = [open_run_points(season.runs / name, dense=False, strict=True, card=name) for name in mapped]
-        flights, _ = _set_copies_aside(flights, datasets, {*cards} - {*mapped})
+        flights, _ = set_copies_aside(flights, datasets, {*cards} - {*mapped})
         lacking = [str(flight.card) for flight in flights if not any(map(flight.is_current_in, datasets))]
     except EpiTransferError as error:
         return [CardState(name, Freshness.STALE, describe_problem(error)) for name in mapped]

@@ -374,6 +374,21 @@ def test_an_edit_of_a_season_outdates_its_runs_until_the_hint_is_followed(file, 
     assert call("export runs/may --to a.ply", tmp_path, strict=True) == 0
 
 
+def test_a_shared_list_outdates_only_the_flight_whose_rows_are_corrected(small_flight, tmp_path):
+    map_site(small_flight, tmp_path)
+
+    def write_list(own_east_m, other_east_m):
+        write_checkpoints(tmp_path, small_flight, own_east_m)
+        with (tmp_path / "list.txt").open("a") as stream:
+            stream.write(f"{500_000 + other_east_m} 4000000 10 5 5 OTHER.JPG far\n")
+
+    write_list(0.0, 0.0)
+    assert call("season . --no-sites --jobs 1", tmp_path, strict=True) == 0
+    for own_east_m, code in ((0.0, FIT), (0.01, OUT_OF_DATE)):
+        write_list(own_east_m, 1.0)
+        assert call("export runs/may --to a.ply --overwrite", tmp_path, strict=True) == code
+
+
 def test_a_source_option_changes_only_what_it_names(small_flight, tmp_path):
     map_site(small_flight, tmp_path, WORKFLOW + "[accept]\nwithin_m = 9")
     manifest = tmp_path / "runs/may/manifest.json"

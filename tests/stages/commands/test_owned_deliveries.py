@@ -32,7 +32,7 @@ def test_a_sweep_on_a_copy_stops_before_its_stages_and_its_hint_works(run, tmp_p
     assert refused.returncode == 2
     assert tree(trial / "points") == tree(run / "points")
 
-    hint = shlex.split(refused.stderr.partition("into RUN/exports:")[2])[:2]
+    hint = shlex.split(refused.stderr.partition("into RUN/exports: epitransfer run")[2])[:2]
     done = deliver(trial, *OTHER_MAP, *hint)
     assert done.returncode == 0, done.stderr
     assert "earlier map" not in done.stderr

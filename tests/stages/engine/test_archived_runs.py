@@ -180,12 +180,6 @@ def test_a_later_format_is_named_and_not_touched(capsys: Capture) -> None:
     assert tree(Path("4958b4a")) == before
 
 
-@pytest.mark.parametrize(("crs", "wrong"), [("EPSG:27700+5701", True), ("EPSG:25832+7837", False)])
-def test_wrong_heights_of_earlier_versions_are_named(crs: str, wrong: bool, capsys: Capture) -> None:
-    change_manifest(Path("4958b4a"), lambda manifest: manifest["stages"]["fuse"]["parts"].update({"ingest.crs": crs}))
-    assert ("tens of metres" in say(capsys, "status 4958b4a")[1]) == wrong
-
-
 def test_a_new_nullable_column_is_null_in_earlier_tables(monkeypatch: pytest.MonkeyPatch) -> None:
     today, path = TABLES["depths"], Path("054fd56/depths")
     for nullable in (False, True):

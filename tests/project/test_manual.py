@@ -24,9 +24,9 @@ def test_the_python_page_runs_as_a_script(small_flight: Path, tmp_path: Path) ->
     (tmp_path / "page.py").write_text("\n".join(blocks), "utf-8")
     done = subprocess.run([sys.executable, "page.py"], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
-    # Six photos are a weak flight, and their export says so.
-    warning, _ = done.stderr.splitlines()
-    assert "VerdictWarning: Verdict: check." in warning
+    # Six photos are a weak flight, and their points and their export say so.
+    warnings = done.stderr.splitlines()[::2]
+    assert ["VerdictWarning: Verdict: check." in warning for warning in warnings] == [True, True]
     accuracy, points, error = done.stdout.splitlines()
     assert accuracy.startswith("Verdict: check.")
     assert "All 6 photos are mapped" in accuracy

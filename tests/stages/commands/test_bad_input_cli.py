@@ -81,7 +81,7 @@ def test_bad_photos_are_rows_and_the_good_ones_go_on(
     pairs = pq.read_table(run / "pairs.parquet").column("pair_id").to_pylist()
     assert pairs == pq.read_table(small_run / "pairs.parquet").column("pair_id").to_pylist()
     assert not any("BAD" in pair for pair in pairs)
-    code, _, err = spoken(*run_of(photos, run, "--to", "ingest"))
+    code, _, err = spoken(*run_of(photos, run, "--to", "ingest", "--set", "ingest.max_failed_share=none"))
     assert code == 8, "more than half failed"
     assert "--set ingest.max_failed_share=1" in err
     assert leftovers(run) == []

@@ -76,7 +76,8 @@ def test_damaged_photos_cost_no_other_flight_its_rows(built, dataset):
 
 def test_a_flight_of_an_earlier_release_gets_checksums_from_its_run(built, dataset):
     pq.write_table(pq.ParquetFile(dataset / POINTS, arrow_extensions_enabled=False).read(), dataset / POINTS)
-    table = pq.ParquetFile(dataset / "flights.parquet", arrow_extensions_enabled=False).read().drop_columns("checksum")
+    table = pq.ParquetFile(dataset / "flights.parquet", arrow_extensions_enabled=False).read()
+    table = table.drop_columns(["checksum", "takeoff_altitude_m"])
     earlier = table.replace_schema_metadata(table.schema.metadata | {b"epitransfer:version": b"6"})
     pq.write_table(earlier, dataset / "flights.parquet")
     succeed("export dataset --to cut.laz", dataset.parent)

@@ -12,7 +12,6 @@ import base64
 import json
 from dataclasses import asdict, dataclass
 
-import cv2
 import numpy as np
 
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats
@@ -128,6 +127,8 @@ def _interpolate(at_s: Floats, time_s: Floats, turn_rad: Floats) -> Floats:
 
 def correct_rows(pixels: AnyArray, track: GyroTrack) -> AnyArray:
     """The photo (height, width[, 3]), at any scale, as a steady camera would see it. What no row saw is black."""
+    import cv2  # noqa: PLC0415 - slow, and the stages that only read a track do not need it
+
     height, width = pixels.shape[:2]
     file_size = np.array([track.camera.width, track.camera.height])
     shares = np.stack(np.meshgrid(*((np.arange(count) + 0.5) / count for count in _GRID)), axis=-1)

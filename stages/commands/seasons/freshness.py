@@ -66,8 +66,10 @@ def _check_card(season: Season, name: str, call: LastCall | None) -> CardState:
     last = card.before
     if last.exit_code and not (call and last.exit_code == TooManyFailuresError.exit_code):
         return CardState(name, Freshness.FAILED, last.problem)
-    if call is None or not (season.runs / name).is_dir():
+    if not (season.runs / name).is_dir():
         return CardState(name, Freshness.MISSING, "not mapped yet")
+    if call is None:
+        return CardState(name, Freshness.STALE, "this version of `season` has not finished it")
     try:
         return _check_mapped_card(call, card)
     except EpiTransferError as error:

@@ -105,7 +105,7 @@ def test_matches_correct_the_clock_of_photos_timed_by_their_names(shared: Path, 
         mount={"pitch_deg": -90.0},
     )
     clock = next(row for row in found.rows("clocks") if row["source"] == "photos")
-    assert "corrected by matches" in clock["method"]
+    assert "motion of 9 photos" in clock["method"]
     assert clock["sigma_s"] < 0.2
     # An independent solution of this flight found -0.2 s.
     assert abs(clock["offset_s"] + 0.2) < 2.0 * clock["sigma_s"]

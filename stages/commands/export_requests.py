@@ -103,7 +103,8 @@ class Export:
 
 def check_request(run: Path, file: ExportFile, *, overwrite: bool = False, renews: bool = False) -> ExportRequest:
     """The request for a file; raises a UsageError if an option is invalid or has no meaning for the product."""
-    to, index = Path(file.to), file.index and file.index.lower()
+    to = Path(file.to)
+    index = file.index and file.index.lower()
     check_destination(run, to)
     interval = None if file.interval is None else ContourInterval.parse(file.interval)
     named = file.product or (Product.INDEX if index else None)

@@ -112,7 +112,8 @@ def _print_status(
     here = installed_versions()
     used = list_used_libraries(folder.manifest)
     others = {name: [version, here[name]] for name, version in used.items() if here.get(name, version) != version}
-    answer, warnings = describe_accuracy(records, acceptance), describe_wrong_results(records)
+    answer = describe_accuracy(records, acceptance)
+    warnings = describe_wrong_results(records)
     missing = _list_missing_sources(configuration)
     note_unused(folder)
     if as_json:

@@ -45,11 +45,16 @@ class Change:
 
 
 def list_changes(
-    folder: RunFolder, configuration: Configuration, stages: Iterable[Stage], causes: Collection[Cause]
+    folder: RunFolder,
+    configuration: Configuration,
+    stages: Iterable[Stage],
+    causes: Collection[Cause],
+    key_parts: Mapping[str, _Record] | None = None,
 ) -> list[Change]:
     """The changes for those of the stages that have run, and for the workflow file.
 
-    Only these `causes` are looked for, because some need the digests of large files.
+    Only these `causes` are looked for, because some need the digests of large files. A caller that has the
+    `key_parts` of a stage gives them by its name, so that its sources are not listed again.
     """
     changes: list[Change] = []
     # A configuration with a source of its own replaces the stored one, and its file.
@@ -57,7 +62,7 @@ def list_changes(
         edited = list_edited_settings(folder)
         changes += [Change(key.partition(".")[0], Cause.WORKFLOW_FILE, name, outdates=True) for key, name in edited]
     for stage in (stage for stage in stages if folder.stage_record(stage.name)):
-        changes += _compare_key(stage, folder, configuration)
+        changes += _compare_key(stage, folder, configuration, (key_parts or {}).get(stage.name))
         if Cause.GONE in causes:
             missing = configuration.sections[stage.name].find_missing_sources()
             changes += [Change(stage.name, Cause.GONE, key) for key in missing]
@@ -72,12 +77,14 @@ def _compare_outputs(stage: Stage, folder: RunFolder) -> Iterator[Change]:
             yield Change(stage.name, Cause.DAMAGED, name)
 
 
-def _compare_key(stage: Stage, folder: RunFolder, configuration: Configuration) -> Iterator[Change]:
+def _compare_key(
+    stage: Stage, folder: RunFolder, configuration: Configuration, parts: _Record | None
+) -> Iterator[Change]:
     records = folder.manifest["stages"]
     record = records[stage.name]
     config = configuration.sections[stage.name]
     deleted = find_deleted(stage, folder)
-    parts = list_key_parts(stage, folder, configuration, deleted)
+    parts = parts or list_key_parts(stage, folder, configuration, deleted)
     changed = _list_changed_parts(stage, folder, config, parts)
     # A finished result outlives inputs that were deleted, as long as the workflow would make them again.
     dropped = {name: writer for name, writer in deleted.items() if writer not in configuration.sections}
@@ -89,8 +96,10 @@ def _compare_key(stage: Stage, folder: RunFolder, configuration: Configuration) 
         when = "an earlier" if record["version"] < stage.version else "a later"
         written = f"written by {when} version (stage version {record['version']}, now {stage.version})"
         yield Change(stage.name, Cause.VERSION, written)
-    may_differ = SOURCES in changed or config.find_missing_sources()
-    edited_files = _list_edited_files(record, config, folder) if may_differ else []
+    edited_files = _list_edited_files(record, config, folder)
+    if edited_files and SOURCES not in changed and not config.find_missing_sources():
+        # The digest of all sources is the same, so another file has had that name.
+        edited_files = []
     yield from (Change(stage.name, Cause.SOURCE, name, outdates=True) for name in edited_files)
     for name in changed:
         section, _, key = name.partition(".")
@@ -137,7 +146,8 @@ def _was_set_otherwise(stage: Stage, record: _Record, config: StageConfig, key: 
     given = {name: entry["value"] for name, entry in record["config"].items() if entry["from"] != "default"}
     sections, _ = translate_settings({stage.name: given})
     used = resolve_configuration([("run folder", sections)], {stage.name: stage.config}).sections[stage.name]
-    then, now = getattr(used, key), getattr(config, key)
+    then = getattr(used, key)
+    now = getattr(config, key)
     if is_path_field(stage.config.model_fields[key]):
         return _drop_paths(then) != _drop_paths(now)
     return bool(then != now)

@@ -118,7 +118,8 @@ class RunFolder:
         return self._stored.get("cleaned", ())
 
     def _follow_move(self, value: Any) -> Any:
-        root, stored = self.root.resolve(), self.manifest.get("workflow", {})
+        root = self.root.resolve()
+        stored = self.manifest.get("workflow", {})
         witness = self.manifest.get("source", {}).get("file") or str(stored.get("ingest", {}).get("photos"))
         follow = partial(follow_move, old_root=self.manifest.get("root", str(root)), new_root=root, witness=witness)
         return rewrite_texts(value, lambda text: follow(text, is_output=text == stored.get("export", {}).get("folder")))

@@ -69,7 +69,8 @@ def stage_state(
     if folder.stage_record(stage.name) is None:
         return StageState("missing", "never run", key, parts)
     causes = _NEED_RUN | {Cause.GONE} if needs_sources else _NEED_RUN
-    reason = _explain(stage, folder, list_changes(folder, configuration, [stage], causes))
+    changes = list_changes(folder, configuration, [stage], causes, {stage.name: parts})
+    reason = _explain(stage, folder, changes)
     return StageState("stale" if reason else "fresh", reason, key, parts)
 
 

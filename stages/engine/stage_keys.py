@@ -67,7 +67,8 @@ def digest_sources(stage: Stage, folder: RunFolder, config: StageConfig) -> dict
         if stage.source_folder:
             parts[PLACE] = stage.source_folder[1](config)
         if sources:
-            records, frames = folder.manifest.get("stages", {}), folder.output_path("frames")
+            records = folder.manifest.get("stages", {})
+            frames = folder.output_path("frames")
             parts[SOURCES] = digest_used_sources(sources, folder.digests, known.get(SOURCES), records, frames)
     except (MissingDependencyError, ResourceError) as error:
         # So do missing weights, and storage that does not answer.
@@ -82,7 +83,8 @@ def digest_sources(stage: Stage, folder: RunFolder, config: StageConfig) -> dict
 
 def read_setting_parts(stage: Stage, folder: RunFolder, configuration: Configuration) -> dict[str, Any]:
     """The present values of those `Stage.may_read_settings` that the last run of a stage has read."""
-    known, parts = (folder.stage_record(stage.name) or {}).get("parts", {}), {}
+    known = (folder.stage_record(stage.name) or {}).get("parts", {})
+    parts = {}
     for key in stage.may_read_settings:
         if (name := f"setting {key}") in known:
             # Files that are gone count as unchanged: their own stage reports them.

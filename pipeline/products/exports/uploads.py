@@ -46,7 +46,8 @@ class Uploads:
 
         A workflow gives the key of its map, and replaces its own files without being asked.
         """
-        target, renews = target.resolve(), bool(map_key)
+        target = target.resolve()
+        renews = bool(map_key)
         # The file that readers open comes last.
         files = sorted(files, key=lambda file: file in (target, target / "index.html"))
         due = self.list_due(files)

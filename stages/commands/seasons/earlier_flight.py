@@ -75,7 +75,8 @@ def set_flight_aside(season: Season, card: str) -> None:
         move(season.deliveries / card, season.deliveries / name)
     move(folder.root, season.runs / name)
     # The next flight delivers some files of the same bytes, such as a .prj. These must not pass for this run's own.
-    records, vacated = ExportRecords(season.runs / name), (season.deliveries / card).resolve()
+    records = ExportRecords(season.runs / name)
+    vacated = (season.deliveries / card).resolve()
     for target, record in records.read().items():
         records.store(target, ExportRecord() if target.is_relative_to(vacated) else record)
     say(f"warning: the card holds another flight now; the run and the deliveries of the earlier one are now in {name}")

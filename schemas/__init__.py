@@ -6,6 +6,7 @@ from epitransfer.schemas.changes import CHANGES as CHANGES
 from epitransfer.schemas.clocks import CLOCKS as CLOCKS
 from epitransfer.schemas.columns import SchemaError as SchemaError
 from epitransfer.schemas.columns import TableSchema as TableSchema
+from epitransfer.schemas.curves import SENSITIVITY as SENSITIVITY
 from epitransfer.schemas.depths import DEPTHS as DEPTHS
 from epitransfer.schemas.depths import FURTHER_DEPTHS as FURTHER_DEPTHS
 from epitransfer.schemas.features import FEATURES as FEATURES
@@ -23,6 +24,7 @@ from epitransfer.schemas.points import POINTS as POINTS
 from epitransfer.schemas.pose_covariances import POSE_COVARIANCES as POSE_COVARIANCES
 from epitransfer.schemas.poses import POSES as POSES
 from epitransfer.schemas.relative_poses import RELATIVE_POSES as RELATIVE_POSES
+from epitransfer.schemas.scores import COMMON_SCORES as COMMON_SCORES
 from epitransfer.schemas.scores import PIXELS as PIXELS
 from epitransfer.schemas.scores import SCORES as SCORES
 from epitransfer.schemas.timeline import TIMELINE as TIMELINE

@@ -1,5 +1,7 @@
 """The tables in the folder `scores`: the errors of each method, and the compared pixels."""
 
+from dataclasses import replace
+
 from epitransfer.schemas.columns import TableSchema, count, flag, float32, float64, text
 
 SCORES = TableSchema(
@@ -24,6 +26,13 @@ SCORES = TableSchema(
         float64("delta2", "1", "The same for 1.25².", nullable=True),
         float64("delta3", "1", "The same for 1.25³.", nullable=True),
     ),
+)
+
+COMMON_SCORES = replace(
+    SCORES,
+    name="common_scores",
+    meaning="The same errors on the pixels that all methods keep, as in the paper; in scores/common_scores.parquet. "
+    "It lacks the depth maps, which have other pixels.",
 )
 
 PIXELS = TableSchema(

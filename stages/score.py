@@ -19,7 +19,7 @@ from epitransfer.pipeline.inputs.readers.flight_log import MM_PER_M
 from epitransfer.pipeline.match.networks.weights import find_matcher_weights
 from epitransfer.pipeline.quality.references import SWEEPS
 from epitransfer.pipeline.quality.registration_words import describe_open_ground
-from epitransfer.pipeline.quality.score_bases import METRICS_FILE, Basis, read_scores, split_bases
+from epitransfer.pipeline.quality.score_bases import METRICS_FILE, Basis, read_common_scores, read_scores, split_bases
 from epitransfer.pipeline.refine.control.checkpoints import ReferenceShift
 from epitransfer.pipeline.score.baseline_models import BaselineOptions
 from epitransfer.pipeline.score.class_scores import summarize_classes
@@ -70,6 +70,7 @@ def run(config: ScoreConfig, context: Context) -> str:
     score = score_map(inputs, config, folder, context)
     (folder / METRICS_FILE).write_text(to_json(score.metrics), encoding="utf-8")
     write_table(folder / "scores.parquet", read_scores(folder))
+    write_table(folder / "common_scores.parquet", read_common_scores(folder))
     context.record_facts(score.facts)
     context.record_item_counts(len(inputs.views), 0)
     for warning in _list_warnings(score, len(inputs.views)):

@@ -1,4 +1,4 @@
-"""The bases of the scores in metrics.json, and the table `scores`."""
+"""The bases of the scores in metrics.json, and the tables that come from the JSON files of a run."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from typing import Any
 
 import pyarrow as pa
 
-from epitransfer.schemas import SCORES
+from epitransfer.pipeline.core.errors import InputError
+from epitransfer.schemas import COMMON_SCORES, SCORES, SENSITIVITY
 
 METRICS_FILE = "metrics.json"
+SENSITIVITY_FILE = "sensitivity.json"
 Metrics = Mapping[str, Any]
 
 
@@ -64,10 +66,53 @@ def tabulate_scores(metrics: Metrics) -> pa.Table:
         for basis, part in parts
         for method, entry in part["methods"].items()
     ]
+    return SCORES.from_rows(_sort_rows(rows, metrics))
+
+
+def tabulate_common_scores(metrics: Metrics) -> pa.Table:
+    """The table `common_scores`, the published method first."""
+    rows = [
+        {"method": method, "basis": str(basis), "kept_share": _measure_common_share(entry), **entry["common"]}
+        for basis, part in split_bases(metrics).items()
+        for method, entry in part["methods"].items()
+    ]
+    return COMMON_SCORES.from_rows(_sort_rows(rows, metrics))
+
+
+def _measure_common_share(method: Metrics) -> float | None:
+    """The share of the pixels with a reference that all methods keep."""
+    if not method["all"]["n"]:
+        return method["kept_share"]
+    n_scored = round(method["all"]["n"] / method["kept_share"])
+    return method["common"]["n"] / n_scored
+
+
+def _sort_rows(rows: list[dict[str, Any]], metrics: Metrics) -> list[dict[str, Any]]:
     published = metrics["calibration"].get("method")
-    return SCORES.from_rows(sorted(rows, key=lambda row: (row["method"] != published, row["method"])))
+    return sorted(rows, key=lambda row: (row["method"] != published, row["method"]))
 
 
 def read_scores(folder: Path) -> pa.Table:
     """The table `scores` of the folder of that name. It comes from metrics.json, which every version has written."""
-    return tabulate_scores(json.loads((folder / METRICS_FILE).read_bytes()))
+    return tabulate_scores(_read_result(folder / METRICS_FILE, "score"))
+
+
+def read_common_scores(folder: Path) -> pa.Table:
+    """The table `common_scores` of the folder `scores`, also of earlier versions."""
+    return tabulate_common_scores(_read_result(folder / METRICS_FILE, "score"))
+
+
+def read_sensitivity(folder: Path) -> pa.Table:
+    """The table `sensitivity` of the folder of that name, also of earlier versions."""
+    return SENSITIVITY.from_rows(_read_result(folder / SENSITIVITY_FILE, "sensitivity")["curves"])
+
+
+def _read_result(file: Path, stage: str) -> Metrics:
+    try:
+        return json.loads(file.read_bytes())
+    except FileNotFoundError as error:
+        hint = f"write it: epitransfer {stage} RUN"
+        raise InputError("E-TABLE-01", f"the result of {stage} is missing", where=str(file), hint=hint) from error
+    except ValueError as error:
+        hint = "write it again: epitransfer run --out RUN"
+        raise InputError("E-TABLE-03", f"the result of {stage} cannot be read", where=str(file), hint=hint) from error

@@ -28,9 +28,9 @@ from epitransfer.pipeline.core.progress import ProgressReporter, send_messages
 from epitransfer.pipeline.core.workers.machine import choose_jobs
 from epitransfer.pipeline.products.report.accuracy_statement import describe_accuracy
 from epitransfer.pipeline.quality.assessment import Assessment, assess
-from epitransfer.pipeline.quality.score_bases import read_scores
+from epitransfer.pipeline.quality.score_bases import read_common_scores, read_scores, read_sensitivity
 from epitransfer.pipeline.quality.verdict import Judgement, Verdict, verdict_fields
-from epitransfer.schemas import POINTS, SCORES, TABLES
+from epitransfer.schemas import COMMON_SCORES, POINTS, SCORES, SENSITIVITY, TABLES
 from epitransfer.stages.commands.app import environment_error
 from epitransfer.stages.commands.child_process import call_in_child
 from epitransfer.stages.commands.compare import write_comparison
@@ -52,6 +52,12 @@ Location = str | os.PathLike[str]
 Locations = Location | Iterable[Location] | None
 
 _LOG = logging.getLogger("epitransfer")
+# These tables come from the JSON files of a stage, which earlier versions have written too.
+_JSON_TABLES = {
+    SCORES.name: ("score", read_scores),
+    COMMON_SCORES.name: ("score", read_common_scores),
+    SENSITIVITY.name: ("sensitivity", read_sensitivity),
+}
 
 
 class StaleResultWarning(UserWarning):
@@ -238,10 +244,13 @@ class Run:
 
     def table(self, name: str) -> pa.Table:
         """A whole table, such as "frames", "poses" or "depths". `epitransfer schema` explains the columns."""
+        if name in _JSON_TABLES:
+            writer, read = _JSON_TABLES[name]
+            with self._reading(writer, name) as folder:
+                return read(folder.output_path(STAGES[writer].outputs[0]))
         writers = {table: stage.name for stage in STAGES.values() for table in stage.outputs if table in TABLES}
-        writers[SCORES.name] = "score"
         if name not in writers:
-            raise UsageError("E-SCHEMA-01", f"unknown table {name}", expected=", ".join(writers))
+            raise UsageError("E-SCHEMA-01", f"unknown table {name}", expected=", ".join([*writers, *_JSON_TABLES]))
         if name == POINTS.name:
             return self.points(strict=False)
         with self._reading(writers[name], name) as folder:
@@ -250,8 +259,7 @@ class Run:
                     "E-TABLE-01", f"the table {name} was deleted to save space", where=str(self.folder),
                     hint=f"write it again: epitransfer {writers[name]} {quote(self.folder)}",
                 )  # fmt: skip
-            path = folder.output_path(name)
-            return read_scores(path) if name == SCORES.name and path.is_dir() else read_table(path, name)
+            return read_table(folder.output_path(name), name)
 
     def sparse_depths(self, frame_id: str, *, strict: bool = True) -> tuple[Floats, Floats, Floats]:
         """Pixels (n, 2), depths (n,) and sigmas (n,) in metres, of all points that were measured in a photo."""

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from epitransfer.pipeline.core.errors import UsageError
-from epitransfer.schemas import SCORES, TABLES, TableSchema
+from epitransfer.schemas import COMMON_SCORES, SCORES, SENSITIVITY, TABLES, TableSchema
 from epitransfer.schemas.curves import CURVES
 from epitransfer.schemas.flights import CATALOGUE, FLIGHTS
 from epitransfer.schemas.photos import PHOTOS
@@ -26,7 +26,7 @@ def schema(
     as_json: AsJson = False,
 ) -> None:
     """Shows type, unit, frame and meaning of every column."""
-    of_runs = {**TABLES, SCORES.name: SCORES}
+    of_runs = TABLES | {one.name: one for one in (SCORES, COMMON_SCORES, SENSITIVITY)}
     known = {**of_runs, CURVES.name: CURVES, FLIGHTS.name: FLIGHTS, PHOTOS.name: PHOTOS, CATALOGUE.name: CATALOGUE}
     table = table and table.lower()
     if table is not None and table not in known:

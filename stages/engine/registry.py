@@ -220,7 +220,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        27,
+        28,
         ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),

@@ -9,6 +9,7 @@ from epitransfer.pipeline.core.errors import EmptyResultError
 from epitransfer.pipeline.core.facts import ScoreFacts, SensitivityFacts
 from epitransfer.pipeline.core.flight import pair_poses_from_table
 from epitransfer.pipeline.core.progress import pluralize
+from epitransfer.pipeline.quality.score_bases import SENSITIVITY_FILE
 from epitransfer.pipeline.score.depth_samples import evenly_spaced_rows
 from epitransfer.pipeline.score.scoring import to_json
 from epitransfer.pipeline.score.sensitivity import (
@@ -67,7 +68,7 @@ def run(config: SensitivityConfig, context: Context) -> str:
     context.record_facts(SensitivityFacts(reference=reference.kind))
     limits = error_tolerance(rows, options.methods[0], reference.kind)
     result = {"reference": reference.kind, "method": options.methods[0], "withstood": limits, "curves": rows}
-    (context.output_path("sensitivity") / "sensitivity.json").write_text(to_json(result), encoding="utf-8")
+    (context.output_path("sensitivity") / SENSITIVITY_FILE).write_text(to_json(result), encoding="utf-8")
     tolerance = summarize_tolerance(options.methods[0], limits)
     return f"{tolerance}; {pluralize(len(lines), 'flight line')}, compared with {reference.kind}"
 

@@ -29,6 +29,20 @@ def test_the_table_has_each_basis_of_the_metrics(small_run):
         assert row == {"kept_share": entry["kept_share"], **entry["all"]}
 
 
+def test_the_common_table_has_the_pixels_that_all_methods_keep(small_run):
+    table = library.open_run(small_run).table("common_scores")
+    assert table == pq.read_table(small_run / "scores/common_scores.parquet")
+    assert table.column_names == pq.read_schema(small_run / "scores/scores.parquet").names
+    pixels = pq.read_table(small_run / "scores/pixels.parquet").to_pandas()
+    is_common = pixels.groupby(["pair_id", "u", "v"]).kept.transform("all")
+    rows = {row["method"]: row for row in table.to_pylist() if row["basis"] == "control"}
+    assert len(rows) > 1
+    for method, common in pixels[is_common].groupby("method"):
+        assert rows[method]["n"] == len(common)
+        assert rows[method]["kept_share"] == pytest.approx(is_common.mean())
+        assert rows[method]["abs_rel"] == pytest.approx((common.depth_m / common.reference_m - 1.0).abs().mean())
+
+
 def test_a_shift_that_was_found_counts_as_registered(small_run):
     metrics = read_metrics(small_run) | {"control_points": None, "registered": None}
     assert set(tabulate_scores(metrics)["basis"].to_pylist()) == {"delivered", "registered"}

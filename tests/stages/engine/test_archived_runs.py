@@ -19,6 +19,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from epitransfer import open_run
+from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.core.files.earlier_tables import upgrade_table
 from epitransfer.pipeline.core.files.tables import open_dataset, read_table
 from epitransfer.schemas import TABLES, SchemaError
@@ -229,6 +231,18 @@ def test_earlier_keys_and_values_lead_to_their_successors(matcher: str, capsys: 
         "matcher": "xfeat",
         "weights": [str(Path("xfeat.pt").resolve())],
     }
+
+
+@both_formats
+@pytest.mark.filterwarnings("ignore::epitransfer.StaleResultWarning")
+def test_earlier_runs_have_the_tables_of_the_paper(name: str) -> None:
+    run = open_run(f"{name}-scored")
+    stored = json.loads((run.folder / "scores/metrics.json").read_bytes())["methods"]["dlt"]["common"]
+    assert any(row.items() >= stored.items() for row in run.table("common_scores").to_pylist())
+    curves = json.loads((run.folder / "sensitivity/sensitivity.json").read_bytes())["curves"]
+    assert run.table("sensitivity")["abs_rel"].to_pylist() == [row["abs_rel"] for row in curves]
+    with pytest.raises(InputError, match="the result of sensitivity is missing"):
+        open_run(name).table("sensitivity")
 
 
 def test_schema_curves_describes_the_earlier_table(capsys: Capture) -> None:

@@ -18,6 +18,7 @@ from epitransfer.pipeline.ingest.georeferencing.ingest_findings import (
 )
 from epitransfer.pipeline.ingest.georeferencing.ingest_tables import IngestTables, track_tables
 from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams
+from epitransfer.pipeline.ingest.georeferencing.takeoff_height import TakeoffHeight
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
 from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.pipeline.ingest.step import IngestedFlight, IngestFolders, IngestInputs, KnownSite, ingest_flight
@@ -44,6 +45,11 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
 
 
 def _load(config: IngestConfig, context: Context, options: OrientationOptions) -> IngestInputs:
+    takeoff = None
+    if config.takeoff_height_m is not None:
+        # Only then does this stage depend on the CRS.
+        crs = context.setting("ingest.crs")
+        takeoff = TakeoffHeight.from_settings(config.takeoff_height_m, crs, config.height_datum)
     return IngestInputs(
         photo_root=config.photo_root(),
         photo_files=config.photo_files(),
@@ -51,6 +57,7 @@ def _load(config: IngestConfig, context: Context, options: OrientationOptions) -
         site=KnownSite.from_settings(context.setting),
         check_place=context.check_later_stages,
         rules=options,
+        takeoff=takeoff,
     )
 
 
@@ -92,6 +99,8 @@ def _list_warnings(flight: IngestedFlight, config: IngestConfig) -> Iterator[str
     yield from flight.oriented.warnings
     if not config.use_positions:
         yield "the logged positions are not used, since ingest.use_positions is false"
+    if config.takeoff_height_m is not None and flight.facts.takeoff_height_m is None:
+        yield "ingest.takeoff_height_m is not used, since the logged positions do not place the map"
     yield from list_source_problems(logs, config.position_source)
     yield from list_problems(tables, flight.georeferenced, logs, flight.recordings.mark_problems)
     yield from describe_placement(tables, flight.facts)

@@ -9,7 +9,6 @@ from typing import Any
 from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.core.facts import IngestFacts, PairFacts
 from epitransfer.pipeline.core.flight import Flight, overruled_poses_from_table
-from epitransfer.pipeline.core.geodesy.vertical_datums import TAKEOFF
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.inputs.control_points import load_surveyed_points, with_expected_datum
 from epitransfer.pipeline.inputs.readers.text.known_lengths import surveyed_list
@@ -59,8 +58,9 @@ def _load(config: RefineConfig, context: Context, options: AdjustmentOptions) ->
 
 def _load_log(context: Context) -> Flight:
     log = add_orientation(context, load_flight(context, "cameras", "pairs"))
-    if (ingested := context.facts_of(IngestFacts)).height_datum == TAKEOFF and ingested.origin:
-        log = log.with_barometric_heights(ingested.origin.height_m)
+    ingested = context.facts_of(IngestFacts)
+    if ingested.barometer_zero_m is not None and ingested.origin:
+        log = log.with_barometric_heights(ingested.origin.height_m - ingested.barometer_zero_m)
     return with_rigid_mount(log, ingested.rigid_mount) if ingested.rigid_mount else log
 
 

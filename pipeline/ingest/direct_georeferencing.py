@@ -119,6 +119,7 @@ def _locate(job: IngestJob, records: Sequence[PhotoRecord], marks: MarkAssignmen
         local_sigmas=local_sigmas(config.pose_sigma_m, config.pose_sigma_deg),
         position_datum=config.position_datum,
         position_epoch=config.position_epoch,
+        takeoff=job.inputs.takeoff,
     )
 
 

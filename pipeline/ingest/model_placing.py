@@ -196,6 +196,7 @@ def _place_by_control(site: KnownSite, model: FreeModel, named: str, geoid: floa
         map_datum=datum,
         height_datum=datum.heights if datum else LOCAL,
         height_datum_why="that of the control points",
+        takeoff_height_m=None,
         scene=_move_scene(facts.scene, moved),
     )
     placement = before | ModelPlacement(

@@ -19,6 +19,7 @@ from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams, M
 from epitransfer.pipeline.ingest.georeferencing.photo_sets import select_best_bands
 from epitransfer.pipeline.ingest.georeferencing.rig import RigSettings
 from epitransfer.pipeline.ingest.georeferencing.stream_extraction import extract_stream_images, find_calibration
+from epitransfer.pipeline.ingest.georeferencing.takeoff_height import TakeoffHeight
 from epitransfer.pipeline.ingest.model_placing import KnownSite
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
 from epitransfer.pipeline.ingest.orientation.timing.video_timing import align_videos
@@ -41,6 +42,7 @@ class IngestInputs:
     site: KnownSite = field(default_factory=KnownSite)
     check_place: Callable[[IngestFacts], None] = lambda _: None  # may stop the step before its long part
     rules: OrientationOptions = ALL_RULES
+    takeoff: TakeoffHeight | None = None
 
 
 @dataclass(frozen=True, slots=True)

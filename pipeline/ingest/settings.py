@@ -134,6 +134,13 @@ class IngestConfig(SourceConfig):
         description="Height datum of the logged heights: ellipsoidal, egm96, egm2008, navd88, takeoff or local (no "
         "relation to other data); auto: ellipsoidal if the log has it, else takeoff, else unknown (as logged)",
     )
+    takeoff_height_m: float | None = Field(
+        None,
+        ge=-600.0,
+        le=9000.0,
+        description="Height of the first take-off point, in the vertical datum of crs; it places the heights above "
+        "take-off of a flight without RTK. In metres, also for a CRS in feet (m)",
+    )
     positions_crs: str | None = Field(
         None, description="CRS of x, y, z in a positions file that does not name its own, such as EPSG:27700+5701"
     )

@@ -717,13 +717,15 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
     ),
     Doubt.CONTROL_SHIFT: Finding(
         "The control points and the drone disagree on where the site is.",
-        "Check the CRS, the height datum and the unit of both (refine.control_height_datum, ingest.height_datum).",
+        "Check the CRS, the height datum and the unit of both (refine.control_height_datum, ingest.height_datum, "
+        "ingest.takeoff_height_m).",
         _control_shift,
     ),
     Doubt.REFERENCE_SHIFT: Finding(
         "The drone and the earlier survey that the map is tied to disagree on where the ground is.",
         "Check the CRS, the height datum and the unit of both (refine.reference_crs, refine.reference_height_datum, "
-        "ingest.height_datum). If the reference is that rough, raise refine.reference_sigma_m.",
+        "ingest.height_datum, ingest.takeoff_height_m). If the reference is that rough, raise "
+        "refine.reference_sigma_m.",
         _reference_shift,
     ),
     Doubt.REFERENCE: Finding(
@@ -858,7 +860,10 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
     Remark.NOISE: Finding(note=remarks.find_noisy_groups),
     Remark.UNCHECKED: Finding(caution=remarks.find_no_check),
     Remark.CHECKPOINTS: Finding(caution=remarks.find_few_checkpoints),
-    Remark.DATUM: Finding(remedy="If you know their datum, set ingest.height_datum.", caution=remarks.find_no_datum),
+    Remark.DATUM: Finding(
+        remedy="Set ingest.takeoff_height_m; or ingest.height_datum, if you know the datum of the logged heights.",
+        caution=remarks.find_no_datum,
+    ),
     Remark.PAIRS: Finding(note=remarks.find_unrefined_pairs),
     Remark.HEIGHT: Finding(note=remarks.find_assumed_height),
 }

@@ -169,7 +169,11 @@ def join_heights(
     sigma_m = float(np.sqrt(np.median([view.covariance[5, 5] for view in views]) + above_sigma_m**2))
     if not _hides_errors(gap_m, sigma_m, reference.area.distance_m):
         return ScoreFacts()
-    cause = _explain_gap(gap_m, survey, None if facts.map_datum or shift else delivered.stated_height_datum)
+    has_takeoff = facts.takeoff_height_m is not None
+    is_logged = not (facts.map_datum or shift or has_takeoff)
+    cause = _explain_gap(gap_m, survey, delivered.stated_height_datum if is_logged else None)
+    if has_takeoff:
+        cause = f"a wrong ingest.takeoff_height_m, or {cause}"
     return ScoreFacts(height_removed_m=gap_m, height_gap_cause=cause)
 
 

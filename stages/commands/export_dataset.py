@@ -154,7 +154,7 @@ def _refuse_unfit(rows: Sequence[_Row], location: str) -> None:
 def _refuse_several_zeros(rows: Sequence[_Row], datum: str, location: str) -> None:
     """The file would have a step between its flights that no sigma covers."""
     if len(rows) > 1 and datum in UNCONVERTIBLE and not have_one_takeoff(rows):
-        tie = "give each a height datum with refine.control_points or refine.reference"
+        tie = "give each a height datum with ingest.takeoff_height_m, refine.control_points or refine.reference"
         raise MissingInformationError(
             "E-EXPORT-63", "each of these flights has its own zero of heights, such as its take-off",
             where=location, found=list_first([*map(name_flight, rows)]), expected="one flight, or one height datum",

@@ -174,7 +174,10 @@ def _tabulate_photos(flight: RunPoints, points: PointDataset) -> pa.Table:
 def _convert(flight: RunPoints, crs: CRS | str | None) -> PointDataset:
     """Raises a MissingInformationError if that is not possible."""
     points = flight.points
-    hint = "tie such a flight with refine.control_points or refine.reference, or collect it into another folder"
+    hint = (
+        "place such a flight with ingest.takeoff_height_m, refine.control_points or refine.reference, or collect it "
+        "into another folder"
+    )
     if is_engineering(points.crs):
         raise MissingInformationError("E-COLLECT-04", "it is in a local frame", hint=hint)
     if crs is None or crs == points.crs:

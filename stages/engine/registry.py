@@ -90,6 +90,7 @@ _STAGES = (
         source_folder=("photo_root", IngestConfig.photo_root),
         may_read_settings=(
             "refine.control_points", "refine.control_height_datum", "refine.distances", "pair.above_ground_m",
+            "ingest.crs",
         ),
     ),
     Stage(

@@ -21,15 +21,17 @@ class Recorder:
 
     threads = ONE_THREAD
 
-    def __init__(self) -> None:
+    def __init__(self, crs: str = "auto") -> None:
+        self.crs = crs
         self.tables: dict[str, pa.Table] = {}
         self.known: dict[str, Any] = {}
         self.warnings: list[str] = []
         self.items = (0, 0)
         self.folder = tempfile.TemporaryDirectory()
 
-    def setting(self, key: str) -> None:
+    def setting(self, key: str) -> str | None:
         """No setting of another stage is given."""
+        return self.crs if key == "ingest.crs" else None
 
     def list_named_paths(self) -> list[str]:
         return []
@@ -91,7 +93,7 @@ class Recorder:
 
 
 def ingest(photos: Path | str, **keys: Any) -> Recorder:
-    context = Recorder()
+    context = Recorder(keys.get("crs", "auto"))
     run(IngestConfig(photos=str(photos), **keys), context)  # type: ignore[arg-type]
     return context
 

@@ -224,6 +224,7 @@ class IngestFacts(StageFacts):
     map_datum: RecordedDatum | None = None  # only if it does not follow from `height_datum`
     height_datum_why: str | None = None
     takeoff_altitude_m: float | None = None  # the zero of heights above take-off, as the drone has stated it
+    takeoff_height_m: float | None = None  # that zero in the heights of the frame, if the user's value places the map
     files: int = 0
     origin: Origin | None = None  # None in a local frame, and without usable photos
     time_sources: dict[str, int] | None = None
@@ -239,6 +240,11 @@ class IngestFacts(StageFacts):
     panels: Sequence[PanelReading] = ()
     sorties: Sequence[SortieFacts] = ()  # empty for a single one
     unused_inputs: Sequence[UnusedInputs] = ()  # in no key of a later stage
+
+    @property
+    def barometer_zero_m(self) -> float | None:
+        """The take-off point in the heights of the frame; None unless they were measured from there."""
+        return 0.0 if self.height_datum == "takeoff" else self.takeoff_height_m
 
     @property
     def has_unit(self) -> bool:

@@ -13,6 +13,7 @@ from pyproj.crs import ProjectedCRS
 from pyproj.exceptions import ProjError
 
 from epitransfer.pipeline.core.errors import MissingInformationError, UsageError
+from epitransfer.pipeline.core.geodesy.crs_texts import crs_label
 from epitransfer.pipeline.core.geodesy.enu import EnuFrame, IdentityTransform
 from epitransfer.pipeline.core.geodesy.operations import (
     AREA_MARGIN_DEG,
@@ -34,8 +35,10 @@ from epitransfer.pipeline.core.geodesy.vertical_datums import (
     CONTROL,
     ELLIPSOIDAL,
     LOCAL,
+    TAKEOFF,
     UNCONVERTIBLE,
     UNKNOWN,
+    VERTICAL_EPSG,
     Geoid,
     GeoidSetting,
     describe_heights,
@@ -72,7 +75,7 @@ class CrsTransform:
 
     def __post_init__(self) -> None:
         datum, metres_per_z = _height_datum_and_unit(self.crs, self.crs_datum)
-        _check_height_datums(self.frame_datum, datum, self.crs)
+        _check_height_datums(self.frame, self.frame_datum, datum, self.crs)
         object.__setattr__(self, "crs_datum", datum)
         object.__setattr__(self, "_metres_per_z", metres_per_z)
         for geoid in self.geoids:
@@ -219,17 +222,28 @@ def _height_datum_and_unit(crs: CRS, stated: str) -> tuple[str, float]:
     return stated, 1.0
 
 
-def _check_height_datums(frame_datum: str, crs_datum: str, crs: CRS) -> None:
+def _check_height_datums(frame: EnuFrame, frame_datum: str, crs_datum: str, crs: CRS) -> None:
     """Rejects datums that cannot be converted: heights above take-off, local heights and unknown datums."""
     if frame_datum == crs_datum or {frame_datum, crs_datum}.isdisjoint(UNCONVERTIBLE):
         return
+    hint = "use a CRS with a known height datum"
+    if frame_datum in UNCONVERTIBLE:
+        hint = height_datum_hint(frame_datum, _propose_crs(frame, crs, crs_datum))
     raise MissingInformationError(
         "E-HEIGHT-06",
         "cannot convert the heights of the flight to those of the CRS",
         found=f"the flight has {describe_heights(frame_datum)}; the CRS is {crs.name}",
         expected="the same height datum, or two datums that a geoid connects",
-        hint=height_datum_hint(frame_datum) if frame_datum in UNCONVERTIBLE else "use a CRS with a known height datum",
+        hint=hint,
     )
+
+
+def _propose_crs(frame: EnuFrame, crs: CRS, datum: str) -> str:
+    """A value of `ingest.crs` whose heights convert to those of a CRS: its own codes, if a run can have them."""
+    if crs.is_compound and crs.is_projected and has_map_axes(crs) and (label := crs_label(crs)).startswith("EPSG:"):
+        return label
+    code = vertical_crs(datum).to_epsg() or VERTICAL_EPSG["egm96"]
+    return f"{crs_label(utm_or_ups_crs(frame))}+{code}"
 
 
 def crs_height_datum(crs: CRS) -> str:
@@ -237,17 +251,25 @@ def crs_height_datum(crs: CRS) -> str:
     return _height_datum_and_unit(crs, "")[0]
 
 
-def height_datum_hint(datum: str) -> str:
-    """How to give a known datum to a flight whose heights cannot be converted."""
+def height_datum_hint(datum: str, crs: str | None = None) -> str:
+    """How to give a known datum to a flight whose heights cannot be converted; `crs` has the codes of one for it."""
     if datum == CONTROL:
         return (
             "state the datum of the control points, for example --set refine.control_height_datum=navd88 (or "
             "ellipsoidal, egm96, egm2008, or the EPSG code of a vertical CRS)"
         )
+    heights = describe_heights(crs_height_datum(CRS(crs))) if crs else "height"
+    by_takeoff = (
+        f"state the {heights} of the take-off point in metres: --set ingest.takeoff_height_m=METRES "
+        f"--set ingest.crs={crs or 'EPSG:GRID+VERTICAL'}"
+    )
+    by_control = "or give surveyed points with a datum: --set refine.control_points=FILE"
+    if datum == TAKEOFF:
+        # The absolute altitudes of such a flight are in no datum, and may be tens of metres off.
+        return f"{by_takeoff}; {by_control}"
     return (
-        "state the datum of the logged heights, for example --set ingest.height_datum=ellipsoidal (or egm96, egm2008, "
-        "navd88), with --set ingest.geoid=METRES if heights above sea level are involved; or give surveyed points "
-        "with a datum: --set refine.control_points=FILE"
+        f"if the log has heights above take-off, {by_takeoff}; or state the datum of the logged heights, if you know "
+        f"it: --set ingest.height_datum=DATUM (most receivers log egm96); {by_control}"
     )
 
 

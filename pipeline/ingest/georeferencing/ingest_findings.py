@@ -52,6 +52,7 @@ def collect_facts(found: LocatedPhotos | IngestTables, placed: GeoreferencedPhot
         map_datum=MapDatum(source, source).to_record() if found.heights.datum == UNKNOWN != source else None,
         height_datum_why=found.heights.reason,
         takeoff_altitude_m=find_common_level(found.records) if found.heights.datum == TAKEOFF else None,
+        takeoff_height_m=found.heights.takeoff_m,
         files=len(placed.records),
         origin=None if found.origin is None else Origin(**asdict(found.origin)),
         time_sources=dict(sorted(sources.items())),

@@ -16,7 +16,7 @@ from epitransfer.pipeline.core.facts import require
 from epitransfer.pipeline.core.flight import PhotoTags
 from epitransfer.pipeline.core.geodesy.enu import AUTO_DATUM, EARTH, LOCAL_WORLD, EnuFrame, ecef_from_geodetic
 from epitransfer.pipeline.core.geodesy.operations import is_wgs84, parse_position_datum
-from epitransfer.pipeline.core.geodesy.vertical_datums import GeoidSetting
+from epitransfer.pipeline.core.geodesy.vertical_datums import TAKEOFF, GeoidSetting
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.rotations import enu_from_cam, gimbal_angles, quaternion_from_rotation
 from epitransfer.pipeline.core.progress import pluralize
@@ -28,6 +28,7 @@ from epitransfer.pipeline.ingest.georeferencing.photo_heights import (
     choose_heights,
     local_heights,
 )
+from epitransfer.pipeline.ingest.georeferencing.takeoff_height import TakeoffHeight, no_takeoff_heights_error
 from epitransfer.pipeline.inputs.readers.files import frame_ids, relative_to
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import PositionTrust
@@ -67,6 +68,7 @@ def locate_photos(
     local_sigmas: LoggedSigmas | None = None,
     position_datum: str = AUTO_DATUM,
     position_epoch: float | None = None,
+    takeoff: TakeoffHeight | None = None,
 ) -> LocatedPhotos:
     """Frames are named by their path from `root`. `local_sigmas` are those of the user for poses in a local frame."""
     names = frame_ids([relative_to(record.location, root) for record in records])
@@ -78,12 +80,15 @@ def locate_photos(
     if position_datum == AUTO_DATUM:
         position_datum, warnings = _tagged_datum(records)
     is_local = any(record.local_m and record.position is None for record in records if not record.problem)
+    if is_local and takeoff:
+        raise no_takeoff_heights_error()
     if is_local:
         heights = local_heights(records, height_datum)
     else:
         records = check_single_site(records)
-        heights = choose_heights(records, height_datum, geoid, position_datum, position_epoch)
-    records = [_check_height(*pair, heights.datum) for pair in zip(records, heights.values_m, strict=True)]
+        heights = choose_heights(records, height_datum, geoid, position_datum, position_epoch, takeoff)
+    logged_datum = TAKEOFF if heights.is_barometric else heights.datum
+    records = [_check_height(*pair, logged_datum) for pair in zip(records, heights.values_m, strict=True)]
 
     places = _geodetic_positions(records, heights.values_m)
     origin = None if is_local else _origin(places[[not record.problem for record in records]])
@@ -106,6 +111,7 @@ def locate_photos(
             geodetic=places[k],
             angles_deg=angles_deg[k],
             height_datum=heights.datum,
+            is_barometric=heights.is_barometric,
             geoid_m=heights.undulations_m[k] if heights.undulations_m else None,
         )
         if frame.usable:
@@ -202,7 +208,7 @@ def _name_lens(record: PhotoRecord) -> str:
 
 def add_sigmas(frame: Frame, record: PhotoRecord, stated: LoggedSigmas | None = None) -> Frame:
     """The frame with the sigmas of its photo's pose; `stated` are those of the user for a local frame."""
-    sigmas = stated or record.sigmas(frame.height_datum)
+    sigmas = stated or record.sigmas(TAKEOFF if frame.is_barometric else frame.height_datum)
     if stated and record.local_sigma_m:
         x, y, z = np.where(np.isnan(record.local_sigma_m), stated.position_m, record.local_sigma_m).tolist()
         sigmas = replace(sigmas, position_m=(x, y, z), own_position_m=(x, y, z))

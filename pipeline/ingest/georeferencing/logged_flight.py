@@ -54,6 +54,7 @@ class Frame:
     geodetic: Floats = field(default_factory=_unknown(3))  # Latitude and longitude, deg; height, m
     angles_deg: Floats = field(default_factory=_unknown(3))  # Yaw, pitch, roll, against the vertical at the camera
     height_datum: str = ""
+    is_barometric: bool = False  # Whether its height was measured from the take-off point, whatever its datum
     above_takeoff_m: float | None = None
     geoid_m: float | None = None  # What was added to the logged height
     velocity_m_s: Floats = field(default_factory=_unknown(3))  # East, north, up

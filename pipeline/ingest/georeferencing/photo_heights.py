@@ -28,6 +28,11 @@ from epitransfer.pipeline.ingest.georeferencing.sorties import (
     measure_takeoff_level,
     number_photos,
 )
+from epitransfer.pipeline.ingest.georeferencing.takeoff_height import (
+    TakeoffHeight,
+    no_takeoff_heights_error,
+    refuse_corrected_heights,
+)
 from epitransfer.pipeline.inputs.readers.photos.dji_tags import RTK_SINGLE, PositionTrust
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord
 from epitransfer.pipeline.inputs.readers.photos.pose_accuracy import CONSUMER
@@ -55,6 +60,12 @@ class PhotoHeights:
     reason: str  # why this datum was chosen, for the manifest
     warnings: tuple[str, ...] = ()
     undulations_m: Sequence[float | None] = ()  # what a geoid added to each value, or None; empty without a geoid
+    takeoff_m: float | None = None  # the take-off point in `datum`, if its stated height places the heights
+
+    @property
+    def is_barometric(self) -> bool:
+        """Whether the heights were measured from the take-off point."""
+        return self.datum == TAKEOFF or self.takeoff_m is not None
 
 
 def best_height_datum(record: PhotoRecord) -> str:
@@ -96,9 +107,53 @@ def choose_heights(
     geoid: GeoidSetting,
     position_datum: str = AUTO_DATUM,
     epoch: float | None = None,
+    takeoff: TakeoffHeight | None = None,
 ) -> PhotoHeights:
-    """Chooses one datum for the heights of all photos, from ingest.height_datum and ingest.geoid."""
-    automatic, usable = stated.strip().lower() == AUTO, [record for record in records if not record.problem]
+    """Chooses one datum for the heights of all photos, from ingest.height_datum, ingest.geoid and the take-off."""
+    automatic = stated.strip().lower() == AUTO
+    if takeoff and not all(record.problem for record in records):
+        heights = _count_from_takeoff(records, takeoff, automatic=automatic)
+    else:
+        heights = _read_heights(records, stated, automatic=automatic)
+    if not is_orthometric(heights.datum):
+        return heights
+    pairs = zip(records, heights.values_m, strict=True)
+    kept = [value is not None and not heights.is_barometric and _is_ellipsoidal(record) for record, value in pairs]
+    try:
+        model = replace(Geoid.from_setting(geoid, heights.datum), position_datum=position_datum, epoch=epoch)
+        return _add_geoid(heights, records, kept, model)
+    except MissingInformationError:
+        # Without a geoid the heights stay as logged, unless some of them are ellipsoidal.
+        if geoid is not None or any(kept):
+            raise
+        return replace(heights, datum=UNKNOWN)
+
+
+def _count_from_takeoff(records: Sequence[PhotoRecord], takeoff: TakeoffHeight, *, automatic: bool) -> PhotoHeights:
+    """The heights above take-off, in the datum of the take-off point."""
+    usable = [record for record in records if not record.problem]
+    if automatic:
+        refuse_corrected_heights(usable)
+    if _names_heights(usable) or automatic:
+        above_m, warnings = _level_sorties(records, may_shift=automatic, remedy="give each take-off its own run")
+    else:
+        above_m, warnings = [record.absolute_m for record in records], ()
+    if all(value is None or record.problem for record, value in zip(records, above_m, strict=True)):
+        raise no_takeoff_heights_error()
+    values = [None if value is None else value + takeoff.height_m for value in above_m]
+    reason = f"heights above the take-off point, which is stated to be at {takeoff.height_m:g} m"
+    warnings += takeoff.compare_with_altitudes(usable)
+    return PhotoHeights(values, takeoff.datum, takeoff.datum, reason, warnings, takeoff_m=takeoff.height_m)
+
+
+def _names_heights(records: Sequence[PhotoRecord]) -> bool:
+    """A table need not call its only column of heights "above take-off", if the user does."""
+    return any(record.relative_m is not None or _absolute_datum(record) for record in records)
+
+
+def _read_heights(records: Sequence[PhotoRecord], stated: str, *, automatic: bool) -> PhotoHeights:
+    """The heights in the datum of their source."""
+    usable = [record for record in records if not record.problem]
     if automatic:
         datum, warnings = _choose_datum(usable)
     else:
@@ -106,21 +161,8 @@ def choose_heights(
         warnings = _check_stated_datum(usable, datum)
     values = [_height(record, datum, automatic=automatic) for record in records]
     reason = _WHY.get(datum, _NAMED) if automatic else "stated by the user"
-    # A table need not call its only column of heights "above take-off", if the user does.
-    if datum == TAKEOFF and any(record.relative_m is not None or _absolute_datum(record) for record in usable):
-        values, warnings = _level_sorties(records, may_shift=automatic)
-    if is_orthometric(datum):
-        try:
-            model = replace(Geoid.from_setting(geoid, datum), position_datum=position_datum, epoch=epoch)
-            added = _undulations(records, values, model)
-        except MissingInformationError:
-            # Without a geoid the heights stay as logged, unless some of them are ellipsoidal.
-            known = (record for record, value in zip(records, values, strict=True) if value is not None)
-            if geoid is not None or any(map(_is_ellipsoidal, known)):
-                raise
-            return PhotoHeights(values, UNKNOWN, datum, reason, warnings)
-        values = [value if more is None else (value or 0.0) + more for value, more in zip(values, added, strict=True)]
-        return PhotoHeights(values, ELLIPSOIDAL, datum, reason, warnings, added)
+    if datum == TAKEOFF and _names_heights(usable):
+        values, warnings = _level_sorties(records, may_shift=automatic, remedy="--set ingest.height_datum=unknown")
     return PhotoHeights(values, datum, datum, reason, warnings)
 
 
@@ -177,19 +219,26 @@ def _height(record: PhotoRecord, datum: str, *, automatic: bool) -> float | None
     return record.absolute_m
 
 
-def _undulations(records: Sequence[PhotoRecord], values: Sequence[float | None], geoid: Geoid) -> list[float | None]:
-    """What makes each orthometric height ellipsoidal; None for those of RTK receivers and logs that already are."""
+def _add_geoid(
+    heights: PhotoHeights, records: Sequence[PhotoRecord], kept: Sequence[bool], geoid: Geoid
+) -> PhotoHeights:
+    """Makes orthometric heights ellipsoidal, but for the `kept` ones of RTK receivers and logs that already are."""
     places = {
         row: (record.position.latitude_deg, record.position.longitude_deg)
         for row, record in enumerate(records)
-        if values[row] is not None and record.position is not None and not _is_ellipsoidal(record)
+        if heights.values_m[row] is not None and record.position is not None and not kept[row]
     }
     undulations_m = geoid.undulation(*np.array(list(places.values())).T).tolist() if places else []
     by_row = dict(zip(places, undulations_m, strict=True))
-    return [by_row.get(row) for row in range(len(values))]
+    values = [value if value is None else value + by_row.get(row, 0.0) for row, value in enumerate(heights.values_m)]
+    added = [by_row.get(row) for row in range(len(values))]
+    takeoff_m = None if heights.takeoff_m is None else heights.takeoff_m + float(np.median(undulations_m))
+    return replace(heights, values_m=values, datum=ELLIPSOIDAL, undulations_m=added, takeoff_m=takeoff_m)
 
 
-def _level_sorties(records: Sequence[PhotoRecord], *, may_shift: bool) -> tuple[list[float | None], tuple[str, ...]]:
+def _level_sorties(
+    records: Sequence[PhotoRecord], *, may_shift: bool, remedy: str
+) -> tuple[list[float | None], tuple[str, ...]]:
     """Heights above the first take-off point, and warnings about the other take-offs.
 
     The altitude minus the height above take-off is the level of the take-off point. A step of it between sorties may
@@ -223,6 +272,6 @@ def _level_sorties(records: Sequence[PhotoRecord], *, may_shift: bool) -> tuple[
             )
         else:
             text += "This may be drift, so the photos decide. If the flights do not overlap, both count as one level; "
-            text += "if they differ then: --set ingest.height_datum=unknown"
+            text += f"if they differ then: {remedy}"
         warnings.append(text)
     return values, tuple(warnings)

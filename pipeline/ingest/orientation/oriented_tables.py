@@ -40,6 +40,7 @@ LOCAL_FACTS: dict[str, Any] = {
     "conversion": None,
     "height_datum": LOCAL,
     "height_datum_why": "nothing places the model",
+    "takeoff_height_m": None,
     "position_sources": {},
 }
 

@@ -44,7 +44,7 @@ def level_sorties(flight: LoggedFlight, steps_m: Mapping[int, float]) -> LoggedF
             return frame
         if step_m := steps_m.get(frame.sortie or 0):
             frame = frame.with_centre(frame.centre_m - step_m * _UP, flight.origin)
-        if frame.height_datum != ELLIPSOIDAL:
+        if frame.height_datum != ELLIPSOIDAL or frame.is_barometric:
             return frame
         return replace(frame, sigmas=np.hypot(frame.sigmas, np.append(largest_m * _UP, np.zeros(3))))
 

@@ -145,6 +145,8 @@ def _describe_datum(facts: RunFacts, found: Assessment) -> Iterator[str]:
         yield "Unknown: the whole map may be tens of metres too high or low."
     elif facts.ingest.height_datum == "takeoff" and not facts.refine.is_tied:
         yield "Heights count from the take-off point."
+    elif facts.ingest.takeoff_height_m is not None and not facts.refine.is_tied:
+        yield "Heights rest on the stated height of the take-off point; no prediction includes an error of that."
     absolute = [figure for figure in (found.horizontal, found.vertical) if figure]
     if facts.refine.is_tied and any(figure.source is FigureSource.PREDICTION for figure in absolute):
         control = "control points" if facts.refine.control_points else "reference"

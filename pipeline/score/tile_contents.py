@@ -10,7 +10,7 @@ from pyproj import CRS
 from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.geometry.arrays import Floats
-from epitransfer.pipeline.core.geometry.groups import argmin_by_group
+from epitransfer.pipeline.core.geometry.groups import rows_by_group
 from epitransfer.pipeline.inputs.readers.lidar.decoding import run_decoder, sample_returns
 from epitransfer.pipeline.inputs.readers.lidar.height_rasters import sample_raster
 from epitransfer.pipeline.inputs.readers.lidar.tiles import LidarTile
@@ -26,6 +26,7 @@ _ZERO_M, _LEAST_ZEROS, _LEAST_BLOCKS = 0.1, 0.1, 0.9
 _BLOCKS_ACROSS = 4
 # Two models of the same ground are nearer to each other at their lowest places, unless their datums differ.
 _OTHER_GROUND_M, _LARGEST_GEOID_M = 5.0, 110.0
+_WILD_SHARE = 0.02
 _METRES_PER_DEGREE = 1e5
 _SAMPLED_RETURNS = 50_000
 # The strips of one survey agree to within a decimetre. Returns so near each other show that.
@@ -77,7 +78,7 @@ def is_above_ground(places: Floats) -> bool:
     if not np.any(heights_m > _OBJECT_M) or np.mean(np.abs(heights_m) < _ZERO_M) < _LEAST_ZEROS:
         return False
     blocks = (_BLOCKS_ACROSS * (xy - xy.min(axis=0)) / (np.ptp(xy, axis=0) * 1.001 + 1e-12)).astype(np.int64)
-    lowest_m = heights_m[argmin_by_group(heights_m, blocks @ (_BLOCKS_ACROSS, 1))]
+    lowest_m = [_find_lowest(heights_m[rows]) for rows in rows_by_group(blocks @ (_BLOCKS_ACROSS, 1)).values()]
     return bool(np.mean(np.abs(lowest_m) < 2.0 * _ZERO_M) >= _LEAST_BLOCKS)
 
 
@@ -86,10 +87,16 @@ def lies_far_below(own: Floats, other: Floats) -> bool:
     heights_m, of_other_m = np.array([own[:, 2], other[:, 2]])[:, np.isfinite(own[:, 2] + other[:, 2])]
     if len(heights_m) < FEWEST_POINTS:
         return False
-    begins_at_zero = abs(heights_m.min()) < _OBJECT_M and of_other_m.min() > _OTHER_GROUND_M
+    lowest_m = _find_lowest(heights_m)
+    begins_at_zero = abs(lowest_m) < _OBJECT_M and _find_lowest(of_other_m) > _OTHER_GROUND_M
     # A wide cell in a wood has no ground.
-    is_lower_than_any_datum = heights_m.min() > -_OBJECT_M and np.min(of_other_m - heights_m) > _LARGEST_GEOID_M
+    is_lower_than_any_datum = lowest_m > -_OBJECT_M and _find_lowest(of_other_m - heights_m) > _LARGEST_GEOID_M
     return bool(begins_at_zero or is_lower_than_any_datum)
+
+
+def _find_lowest(heights_m: Floats) -> float:
+    """The lowest of some heights (n,), apart from a few wild ones."""
+    return float(np.quantile(heights_m, _WILD_SHARE, method="higher"))
 
 
 def measure_step_m(areas: Iterable[tuple[Floats, Floats]]) -> float | None:

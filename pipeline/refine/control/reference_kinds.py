@@ -40,6 +40,9 @@ def decide_kind(surface: ReferenceSurface, points: Floats) -> HeightModel:
     covered = points[surface.covers(points)]
     if is_coarse(surface.spacing_m, surface.distance_m) and not traits.has_only_ground:
         return HeightModel.TERRAIN if _ignores_objects(surface, covered) else HeightModel.SURFACE
+    if traits.is_raster:
+        # A blend with the value of a gap may be as low as a wall.
+        covered = covered[~surface.is_at_rim(covered)]
     of_map, of_both = _measure_objects(surface, covered)
     least_shared = _SHARED_BY_GROUND if traits.has_only_ground else _SHARED_OBJECTS
     if of_both > max(_NOTABLE_SHARE, least_shared * of_map):

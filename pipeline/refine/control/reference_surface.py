@@ -7,15 +7,15 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 import numpy as np
-from scipy.ndimage import grey_closing, grey_erosion
 from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.facts import HeightModel
 from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
-from epitransfer.pipeline.core.geometry.groups import argmin_by_group, rows_by_group, sum_by_group
+from epitransfer.pipeline.core.geometry.groups import rows_by_group, sum_by_group
 from epitransfer.pipeline.core.geometry.planes import HeightPlanes, fit_heights, fit_normals, measure_noise
 from epitransfer.pipeline.core.geometry.robust_fit import fit_most, geman_mcclure
 from epitransfer.pipeline.refine.control.limits import LEVEL_PER_VERTICAL, MISTAKE_SIGMAS, MOST_STRETCH, OUTLIER_SIGMAS
+from epitransfer.pipeline.refine.control.return_filters import find_spikes, find_top_returns, select_lowest
 from epitransfer.pipeline.refine.control.roof_edges import find_roof_edges
 from epitransfer.pipeline.refine.control.surface_errors import weigh_distances
 from epitransfer.pipeline.refine.control.surface_shift import (
@@ -28,11 +28,6 @@ from epitransfer.pipeline.refine.control.surface_shift import (
     search_turn,
 )
 from epitransfer.pipeline.refine.control.survey_errors import INDEPENDENT, SurveyErrors
-
-# Widths of cells, in spacings of the returns: nearly all of the first have a return, and most of the second one from
-# the ground.
-_TOP_SPACINGS, _GROUND_SPACINGS = 2.0, 4.0
-_MOST_CELLS = 4_000_000
 
 LOOSE_STEPS = (0.6, 0.3, 0.15, 0.05)
 """The horizontal sigma of the points in each round of a fit, in steps of the search."""
@@ -54,6 +49,7 @@ _SMOOTH = 1.5  # a wider fit that scatters 1.5 times as much as the returns do h
 _DAMPING = 1e-9  # of the normal equations of a quadratic, as a share
 PLANE_ROUNDS = 10  # of the robust fit of the main plane of a site
 _GAP = 2.5  # a plane lies in a gap if its returns reach 2.5 times as far as usual
+_RIM = 1.15  # likewise for the rim of a raster, whose cells are regular
 _STEEPEST = 1.2  # slope of ground and roofs
 _TILT = 0.1  # a plane with less tilt counts as level, or as upright
 _THIN = 5.0  # the returns of a wall are at least five times as wide as thick
@@ -113,7 +109,8 @@ class ReferenceSurface:
     `sigma_m` is that of its heights: all share an error of this size, and those of each block may have another one.
     If it is None, the noise of the returns gives it, but it is at least `least_sigma_m`.
     `distance_m` is the usual distance of the scene from the photos.
-    Of a laser, only the returns that a photo could show are used, and its noise is that of ground and roofs.
+    Spikes are left out. Of a laser, only the returns that a photo could show are used, and its noise is that of ground
+    and roofs.
     """
 
     def __init__(
@@ -131,11 +128,14 @@ class ReferenceSurface:
         cube = ((mixed - mixed.min(axis=0)) / (_SPACING_SHARE * distance_m)).astype(np.int64)
         thinned = mixed[np.unique(np.ravel_multi_index(tuple(cube.T), cube.max(axis=0) + 1), return_index=True)[1]]
         noise_m = self._index(thinned, mixed[:SAMPLE_POINTS])
+        if (is_spike := find_spikes(thinned, self.spacing_m)).any():
+            thinned = thinned[~is_spike]
+            noise_m = self._index(thinned, mixed[:SAMPLE_POINTS])
         # Also those in pits and narrow streets, which the top of a laser's returns lacks.
         self._all_tree, self._all_heights = self._tree, thinned[:, 2]
         if is_laser:
-            noise_m = min(noise_m, _measure_ground_noise(_select_lowest(thinned, self.spacing_m)))
-            if not (is_top := _find_top_returns(thinned, self.spacing_m, noise_m)).all():
+            noise_m = min(noise_m, _measure_ground_noise(select_lowest(thinned, self.spacing_m)))
+            if not (is_top := find_top_returns(thinned, self.spacing_m, noise_m)).all():
                 noise_m = min(noise_m, self._index(thinned[is_top], mixed[:SAMPLE_POINTS]))
         self.sigma_m = sigma_m or max(noise_m, _SIGMA_SHARE * distance_m, least_sigma_m)
         self._noise_m = float(np.clip(noise_m, _LEAST_NOISE * self.sigma_m, 2.0 * self.sigma_m))
@@ -358,6 +358,11 @@ class ReferenceSurface:
         """(n,) whether the survey has returns at the places of points (n, 3)."""
         return np.asarray(np.isfinite(self._tree.query(points[:, :2], distance_upper_bound=self._reach_m)[0]))
 
+    def is_at_rim(self, points: Floats) -> Bools:
+        """(n,) whether points (n, 3) lie within a few cells of a raster's gap, or of its end."""
+        reach_m = self._tree.query(points[:, :2], [min(_CURVED, len(self._returns))])[0][:, 0]
+        return np.asarray(reach_m > _RIM * np.sqrt(_CURVED / np.pi) * self.spacing_m)
+
     def _select_covered(self, points: Floats) -> Floats:
         return points[self.covers(points)]
 
@@ -446,24 +451,3 @@ def _fit_trend(points: Floats, surface_m: Floats, above_m: Floats, used: Bools) 
     stretch = fit_bend(x, y, above_m, used & (off_m <= MOST_STRETCH * np.abs(relief_m) + usual_m), [relief_m])[1]
     stretched_m = np.clip(stretch, -MOST_STRETCH, MOST_STRETCH) * relief_m
     return stretched_m + fit_bend(x, y, above_m - stretched_m, used)[0]
-
-
-def _find_top_returns(returns: Floats, spacing_m: float, noise_m: float) -> Bools:
-    """(n,) whether returns (n, 3) lie on the surface that a photo shows (a canopy model without pits), or on a wall."""
-    cell_m = max(_TOP_SPACINGS * spacing_m, np.sqrt(np.ptp(returns[:, :2], axis=0).prod() / _MOST_CELLS))
-    cell, shape = _number_cells(returns, cell_m)
-    top_m = np.full(shape, -np.inf)
-    np.maximum.at(top_m.ravel(), cell, returns[:, 2])
-    # The closing fills the holes in a crown. The erosion keeps slopes, walls and the ground at their feet.
-    lowest_m = grey_erosion(grey_closing(top_m, (3, 3)), (3, 3))
-    return np.asarray(returns[:, 2] > lowest_m.ravel()[cell] - max(cell_m, MISTAKE_SIGMAS * noise_m))
-
-
-def _select_lowest(returns: Floats, spacing_m: float) -> Floats:
-    """(m, 3) the lowest of the returns (n, 3) at each place: ground and roofs, whatever their classes."""
-    return returns[argmin_by_group(returns[:, 2], _number_cells(returns, _GROUND_SPACINGS * spacing_m)[0])]
-
-
-def _number_cells(returns: Floats, cell_m: float) -> tuple[Ints, tuple[int, int]]:
-    column, row = (((axis - axis.min()) / cell_m).astype(np.int64) for axis in returns.T[:2])
-    return column * (row.max() + 1) + row, (column.max() + 1, row.max() + 1)

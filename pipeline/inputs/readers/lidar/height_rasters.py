@@ -1,26 +1,24 @@
-"""Reads rasters of heights as if they were LiDAR tiles, with one return in the middle of each cell.
-
-Many files do not declare the value that fills their gaps. So a patch of one value is a gap if a step surrounds it: of
-over 1 m for the value 0, and of over 10 m for the lowest or highest value near the site.
-"""
+"""Reads rasters of heights as if they were LiDAR tiles, with one return in the middle of each cell."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from itertools import pairwise, product
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 from pyproj import CRS
-from scipy.ndimage import label, map_coordinates
+from scipy.ndimage import map_coordinates
 
 from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.core.geodesy.enu import IdentityTransform
-from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
+from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
 from epitransfer.pipeline.core.library_warnings import ignore_warnings
 from epitransfer.pipeline.inputs.readers.files import TILE_SUFFIXES
+from epitransfer.pipeline.inputs.readers.lidar.raster_gaps import remove_fill
 from epitransfer.pipeline.inputs.readers.lidar.tiles import (
     LidarTile,
     check_local_crs,
@@ -42,8 +40,10 @@ _DRIVERS = [
 ]  # fmt: skip
 # Of a larger area, only every second or third cell is read.
 _MOST_CELLS = 4_000_000
-# A patch of one value is no ground if so high a step surrounds it: for 0, and for the lowest or highest value.
-_ZERO_STEP_M, _EXTREME_STEP_M = 1.0, 10.0
+# So many cells are read at a time, or one block if it has more.
+_CELLS_AT_ONCE = 1 << 20
+# Each block is read once, so GDAL need not keep many.
+_CACHE_BYTES = 64 << 20
 
 
 def is_raster(path: Path) -> bool:
@@ -127,43 +127,48 @@ def _read_around(
     if left == right or top == bottom:
         return np.zeros((0, 0)), np.eye(3)
     step = math.ceil(math.sqrt((right - left) * (bottom - top) / _MOST_CELLS))
-    # GDAL's own thinning would take the overviews, whose heights are means.
-    windows = (((row, min(row + 256 * step, bottom)), (left, right)) for row in range(top, bottom, 256 * step))
-    parts = (raster.read(1, window=window, masked=True)[::step, ::step] for window in windows)
     with np.errstate(over="ignore", invalid="ignore"):
-        stored = np.concatenate([part.astype(np.float64).filled(np.nan) for part in parts])
+        stored = _read_thinned(raster, np.arange(top, bottom, step), np.arange(left, right, step))
         z_m = (stored * raster.scales[0] + raster.offsets[0]) * (_stated_crs_and_unit(raster, path)[1] or unit_m)
     z_m[is_impossible_height(z_m)] = np.nan
     if not keeps_fill:
-        _remove_fill(z_m, stored == 0.0)
+        remove_fill(z_m, stored == 0.0)
     return z_m / unit_m, _crs_from_cell(raster) @ [[step, 0, left + 0.5], [0, step, top + 0.5], [0, 0, 1]]
 
 
-def _remove_fill(z_m: Floats, is_zero: Bools) -> None:
-    """Many programs do not declare the value that fills their gaps."""
-    z_m[_find_fill(z_m, is_zero & np.isfinite(z_m), _ZERO_STEP_M)] = np.nan
-    if np.isfinite(z_m).any():
-        low, high = np.nanmin(z_m), np.nanmax(z_m)
-        # On level ground, both are patches; the one that is less like a height goes first.
-        for value in (low, high) if low < 0.0 else (high, low):
-            z_m[_find_fill(z_m, z_m == value, _EXTREME_STEP_M)] = np.nan
+def _read_thinned(raster: Any, rows: Ints, columns: Ints) -> Floats:
+    """The stored values in some rows and columns, NaN in declared gaps. Only a few blocks are in memory at a time.
+
+    GDAL's own thinning would take the overviews, whose heights are means.
+    """
+    block_height, block_width = raster.block_shapes[0]
+    width = block_width * max(math.isqrt(_CELLS_AT_ONCE) // block_width, 1)
+    height = block_height * max(_CELLS_AT_ONCE // (width * block_height), 1)
+    stored = np.full((len(rows), len(columns)), np.nan)
+    for down, across in product(_split_at(rows, height), _split_at(columns, width)):
+        top, bottom = rows[down][[0, -1]].tolist()
+        left, right = columns[across][[0, -1]].tolist()
+        blocks = product(
+            range(left // block_width, right // block_width + 1), range(top // block_height, bottom // block_height + 1)
+        )
+        if _may_hold_heights(raster, blocks):
+            window = raster.read(1, window=((top, bottom + 1), (left, right + 1)), masked=True)
+            kept = window[np.ix_(rows[down] - top, columns[across] - left)]
+            stored[down, across] = kept.astype(np.float64).filled(np.nan)
+    return stored
 
 
-def _find_fill(z_m: Floats, same: Bools, step_m: float) -> Bools:
-    """Of cells with the same value, the patches that are above or below their neighbours by more than a step."""
-    others = np.isfinite(z_m) & ~same
-    if not same.any() or not others.any():
-        return np.zeros_like(same)
-    (patch, count), above_m = label(same), z_m - z_m[same][0]
-    sums, edges = np.zeros((2, count + 1))
-    for here, beside in (np.s_[:-1], np.s_[1:]), (np.s_[:, :-1], np.s_[:, 1:]):
-        for inner, outer in (here, beside), (beside, here):
-            edge = same[inner] & others[outer]
-            sums += np.bincount(patch[inner][edge], above_m[outer][edge], count + 1)
-            edges += np.bincount(patch[inner][edge], minlength=count + 1)
-    # A patch without neighbours is compared with the most similar height.
-    steps_m = np.where(edges > 0, np.abs(sums) / np.maximum(edges, 1), np.abs(above_m[others]).min())
-    return np.asarray(same & (steps_m > step_m)[patch])
+def _split_at(indices: Ints, length: int) -> list[slice]:
+    """The runs of ascending indices that lie between two multiples of a length."""
+    starts = np.unique(indices // length, return_index=True)[1].tolist()
+    return [slice(*ends) for ends in pairwise([*starts, len(indices)])]
+
+
+def _may_hold_heights(raster: Any, blocks: Iterable[tuple[int, int]]) -> bool:
+    """A sparse GeoTIFF lacks its empty blocks. GDAL would fill them with the value of the gaps, cell by cell."""
+    if raster.driver != "GTiff" or raster.nodata is None:
+        return True
+    return any(raster.get_tag_item(f"BLOCK_OFFSET_{column}_{row}", "TIFF", 1) for column, row in blocks)
 
 
 def _stated_crs_and_unit(raster: Any, path: Path) -> tuple[CRS | None, float | None]:
@@ -228,7 +233,7 @@ def _open_raster(path: Path) -> Iterator[Any]:
     try:
         with (
             ignore_warnings(rasterio.errors.NotGeoreferencedWarning),
-            rasterio.Env(GTIFF_REPORT_COMPD_CS=True),
+            rasterio.Env(GTIFF_REPORT_COMPD_CS=True, GDAL_CACHEMAX=_CACHE_BYTES),
             rasterio.io.DatasetReader(str(path.absolute()), driver=_DRIVERS) as raster,
         ):
             if raster.get_tag_item("OVERVIEW_FILE", "OVERVIEWS"):

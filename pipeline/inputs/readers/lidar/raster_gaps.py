@@ -1,0 +1,73 @@
+"""Finds the gaps of a raster of heights that its file does not declare.
+
+A patch of one value is a gap if a step surrounds it: of over 1 m for the value 0, and of over 10 m for the lowest or
+highest value near the site. A map service that resamples such a raster also blends that value into the cells around it.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+from scipy.ndimage import label, maximum_filter
+
+from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
+
+# A patch of one value is no ground if so high a step surrounds it: for 0, and for the lowest or highest value.
+_ZERO_STEP_M, _EXTREME_STEP_M = 1.0, 10.0
+# The range of a site leaves out this share of its heights at each end.
+_WILD_SHARE = 0.05
+# Hardly any tree or house is higher.
+_HIGHEST_OBJECT_M = 100.0
+# A service that enlarges a raster spreads a blend over so many cells. Its last ones are too faint to stand out.
+_BLEND_CELLS = 12
+_FAINT_CELLS = 3
+
+
+def remove_fill(z_m: Floats, is_zero: Bools) -> None:
+    """Sets the heights in undeclared gaps to NaN, and those that are blended with the value of any gap."""
+    z_m[_find_fill(z_m, is_zero & np.isfinite(z_m), _ZERO_STEP_M)] = np.nan
+    if np.isfinite(z_m).any():
+        for value_m in _list_extremes(z_m):
+            z_m[_find_fill(z_m, z_m == value_m, _EXTREME_STEP_M)] = np.nan
+        z_m[_find_blends(z_m)] = np.nan
+
+
+def _list_extremes(z_m: Floats) -> list[float]:
+    """The values that may fill gaps. On level ground, each is a patch, so the one least like a height comes first."""
+    low_m, high_m = float(np.nanmin(z_m)), float(np.nanmax(z_m))
+    extremes_m = [low_m, high_m] if low_m < 0.0 else [high_m, low_m]
+    values_m, counts = np.unique(z_m[:, 1:][z_m[:, 1:] == z_m[:, :-1]], return_counts=True)
+    if not len(counts):
+        return extremes_m
+    # Spikes, and the overshoot of a cubic resampling, may lie even lower than the value of the gaps.
+    commonest_m = float(values_m[np.argmax(counts)])
+    is_lowest = np.sum(z_m < commonest_m) < _WILD_SHARE * np.sum(z_m > commonest_m)
+    return [*extremes_m, commonest_m] if is_lowest else extremes_m
+
+
+def _find_fill(z_m: Floats, same: Bools, step_m: float) -> Bools:
+    """Of cells with the same value, the patches that are above or below their neighbours by more than a step."""
+    others = np.isfinite(z_m) & ~same
+    if not same.any() or not others.any():
+        return np.zeros_like(same)
+    (patch, count), above_m = label(same), z_m - z_m[same][0]
+    sums, edges = np.zeros((2, count + 1))
+    for here, beside in (np.s_[:-1], np.s_[1:]), (np.s_[:, :-1], np.s_[:, 1:]):
+        for inner, outer in (here, beside), (beside, here):
+            edge = same[inner] & others[outer]
+            sums += np.bincount(patch[inner][edge], above_m[outer][edge], count + 1)
+            edges += np.bincount(patch[inner][edge], minlength=count + 1)
+    # A patch without neighbours is compared with the most similar height.
+    steps_m = np.where(edges > 0, np.abs(sums) / np.maximum(edges, 1), np.abs(above_m[others]).min())
+    return np.asarray(same & (steps_m > step_m)[patch])
+
+
+def _find_blends(z_m: Floats) -> Bools:
+    """The cells beside gaps that lie far outside the range of the site, with their neighbours."""
+    is_gap = np.isnan(z_m)
+    if not is_gap.any():
+        return is_gap
+    low_m, high_m = np.quantile(z_m[~is_gap], [_WILD_SHARE, 1.0 - _WILD_SHARE])
+    range_m = high_m - low_m
+    is_wild = (z_m < low_m - max(range_m, _EXTREME_STEP_M)) | (z_m > high_m + max(range_m, _HIGHEST_OBJECT_M))
+    is_blend = is_wild & maximum_filter(is_gap, 2 * _BLEND_CELLS + 1)
+    return np.asarray(maximum_filter(is_blend, 2 * _FAINT_CELLS + 1), np.bool_)

@@ -63,6 +63,40 @@ def test_a_coarse_model_under_a_closed_wood_is_terrain():
     assert decide_kind(surface, np.column_stack([places, crowns_m])) is HeightModel.TERRAIN
 
 
+def draw_houses(places):
+    """(n,) heights of a slope with a house of 10 m by 10 m every 30 m."""
+    return 0.05 * places[:, 0] + 6.0 * np.all(places % 30.0 < 10.0, axis=1)
+
+
+@pytest.mark.parametrize("is_raster", [True, False])
+@pytest.mark.parametrize("kind", HeightModel)
+def test_spikes_change_neither_the_kind_nor_the_noise(kind, is_raster):
+    rng = np.random.default_rng(0)
+    places = rng.uniform(-50.0, 50.0, (5000, 2))
+    points = np.column_stack([places, draw_houses(places)])
+    cells = np.mgrid[-60:60, -60:60].reshape(2, -1).T + 0.5 if is_raster else rng.uniform(-60.0, 60.0, (14_400, 2))
+    heights_m = draw_houses(cells) if kind is HeightModel.SURFACE else 0.05 * cells[:, 0]
+    heights_m = heights_m + rng.normal(0.0, 0.1, len(cells))
+    spikes_m = (rng.random(len(cells)) < 0.02) * rng.choice([-900.0, -20.0, 8.0, 40.0, 5000.0], len(cells))
+    clean, spiked = (
+        ReferenceSurface(
+            np.column_stack([cells, z]), None, 50.0, is_laser=True, traits=SurveyTraits(is_raster=is_raster)
+        )
+        for z in (heights_m, heights_m + spikes_m)
+    )
+    assert decide_kind(spiked, points) is kind
+    assert spiked.sigma_m == pytest.approx(clean.sigma_m, rel=0.03)
+
+
+def test_a_faint_blend_along_a_gap_is_no_object():
+    rng = np.random.default_rng(0)
+    places = rng.uniform(-50.0, 50.0, (5000, 2))
+    cells = np.mgrid[-30:60, -60:60].reshape(2, -1).T + 0.5
+    model = np.column_stack([cells, 0.05 * cells[:, 0] - 7.0 * (cells[:, 0] < -29.0)])
+    surface = ReferenceSurface(model, None, 50.0, traits=SurveyTraits(is_raster=True))
+    assert decide_kind(surface, np.column_stack([places, 0.05 * places[:, 0]])) is HeightModel.TERRAIN
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("reference", "beside"), [(TERRAIN, "heights above ground"), (CLOUD, "merged copy")])
 def test_another_product_in_the_folder_changes_no_figure(tmp_path, reference, beside):

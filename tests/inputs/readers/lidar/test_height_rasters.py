@@ -1,11 +1,14 @@
 """Rasters of heights as agencies publish them."""
 
+import tracemalloc
+
 import numpy as np
 import pytest
 import rasterio
 import rasterio.shutil
 import tifffile
 from pyproj import CRS, Transformer
+from rasterio.warp import Resampling, reproject
 
 from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.core.geodesy.crs import add_vertical_datum, crs_height_datum
@@ -25,6 +28,11 @@ def write(path, z=SLOPE_M, crs="EPSG:32617", dtype="float32", **band):
         for name, value in band.items():
             setattr(file, name, (value,))
     return path
+
+
+def read_all(path):
+    tile = read_height_tile(path, "navd88")
+    return read_raster_cells(tile, np.array(tile.minimum), np.array(tile.maximum))
 
 
 def heights_m(path, datum="navd88"):
@@ -68,6 +76,48 @@ def test_undeclared_fill_values_are_no_heights(tmp_path, fill, ground):
     gaps = (COLUMN > 12) | ((ROW == 5) & (COLUMN == 5))
     found = heights_m(write(tmp_path / "a.tif", np.where(gaps, fill, ground)))
     assert found == pytest.approx(np.where(gaps, np.nan, ground), nan_ok=True)
+
+
+@pytest.mark.parametrize("resampling", ["bilinear", "cubic", "lanczos"])
+@pytest.mark.parametrize("fill", [0.0, -999.0, -9999.0, -99999.0])
+def test_cells_that_are_blended_with_a_gap_are_no_heights(tmp_path, fill, resampling):
+    row, column = np.mgrid[:200, :200]
+    stored = np.where(column + 0.3 * row < 80, fill, 150.0 + 0.02 * column).astype("f4")
+    served = np.zeros((190, 190), "f4")
+    place = PLACE * rasterio.Affine(0.987, 0.0, 3.3, 0.0, 0.991, 3.4)
+    grids = {"src_transform": PLACE, "dst_transform": place, "src_crs": "EPSG:32617", "dst_crs": "EPSG:32617"}
+    reproject(stored, served, resampling=Resampling[resampling], **grids)
+    with rasterio.open(tmp_path / "a.tif", "w", "GTiff", 190, 190, 1, "EPSG:32617", place, "float32") as file:
+        file.write(served, 1)
+    x, _, z = read_all(tmp_path / "a.tif").T
+    assert z == pytest.approx(150.0 + 0.02 * (x - PLACE.c - 0.5), abs=0.05)
+    assert len(z) > 0.9 * np.sum(np.abs(served - 152.0) < 2.0)
+
+
+@pytest.mark.parametrize(
+    ("side", "layout"),
+    [
+        (30_000, {"tiled": True}),
+        (30_000, {"blockysize": 1}),
+        (200_000, {"tiled": True, "blockxsize": 1024, "blockysize": 1024}),
+    ],
+)
+@pytest.mark.costly
+def test_a_fine_raster_is_thinned_while_it_is_read(tmp_path, side, layout):
+    step = side // 2000
+    options = {"nodata": -9999.0, "sparse_ok": True, "compress": "deflate"} | layout
+    with rasterio.open(
+        tmp_path / "a.tif", "w", "GTiff", side, side, 1, "EPSG:32617", PLACE, "float32", **options
+    ) as file:
+        row, column = np.mgrid[900:1200, 1800:2400]
+        file.write((row + 0.5 * column).astype("f4"), 1, window=((900, 1200), (1800, 2400)))
+    tracemalloc.start()
+    x, y, z = read_all(tmp_path / "a.tif").T
+    peak_bytes = tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+    assert len(z) == (300 // step) * (600 // step)
+    assert z == pytest.approx((PLACE.f - y - 0.5) + 0.5 * (x - PLACE.c - 0.5))
+    assert peak_bytes < 200e6
 
 
 @pytest.mark.parametrize(

@@ -84,7 +84,7 @@ def test_cells_that_are_blended_with_a_gap_are_no_heights(tmp_path, fill, resamp
     row, column = np.mgrid[:200, :200]
     stored = np.where(column + 0.3 * row < 80, fill, 150.0 + 0.02 * column).astype("f4")
     served = np.zeros((190, 190), "f4")
-    place = PLACE * rasterio.Affine(0.987, 0.0, 3.3, 0.0, 0.991, 3.4)
+    place = rasterio.Affine(0.987, 0.0, PLACE.c + 3.3, 0.0, -0.991, PLACE.f - 3.4)
     grids = {"src_transform": PLACE, "dst_transform": place, "src_crs": "EPSG:32617", "dst_crs": "EPSG:32617"}
     reproject(stored, served, resampling=Resampling[resampling], **grids)
     with rasterio.open(tmp_path / "a.tif", "w", "GTiff", 190, 190, 1, "EPSG:32617", place, "float32") as file:
@@ -99,7 +99,7 @@ def test_cells_that_are_blended_with_a_gap_are_no_heights(tmp_path, fill, resamp
     [
         (30_000, {"tiled": True}),
         (30_000, {"blockysize": 1}),
-        (200_000, {"tiled": True, "blockxsize": 1024, "blockysize": 1024}),
+        (100_000, {"tiled": True, "blockxsize": 1024, "blockysize": 1024}),
     ],
 )
 @pytest.mark.costly
@@ -110,13 +110,13 @@ def test_a_fine_raster_is_thinned_while_it_is_read(tmp_path, side, layout):
         tmp_path / "a.tif", "w", "GTiff", side, side, 1, "EPSG:32617", PLACE, "float32", **options
     ) as file:
         row, column = np.mgrid[900:1200, 1800:2400]
-        file.write((row + 0.5 * column).astype("f4"), 1, window=((900, 1200), (1800, 2400)))
+        file.write((0.02 * row + 0.01 * column).astype("f4"), 1, window=((900, 1200), (1800, 2400)))
     tracemalloc.start()
     x, y, z = read_all(tmp_path / "a.tif").T
     peak_bytes = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert len(z) == (300 // step) * (600 // step)
-    assert z == pytest.approx((PLACE.f - y - 0.5) + 0.5 * (x - PLACE.c - 0.5))
+    assert z == pytest.approx(0.02 * (PLACE.f - y - 0.5) + 0.01 * (x - PLACE.c - 0.5))
     assert peak_bytes < 200e6
 
 

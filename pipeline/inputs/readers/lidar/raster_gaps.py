@@ -26,22 +26,23 @@ def remove_fill(z_m: Floats, is_zero: Bools) -> None:
     """Sets the heights in undeclared gaps to NaN, and those that are blended with the value of any gap."""
     z_m[_find_fill(z_m, is_zero & np.isfinite(z_m), _ZERO_STEP_M)] = np.nan
     if np.isfinite(z_m).any():
-        for value_m in _list_extremes(z_m):
+        z_m[_find_low_plateau(z_m)] = np.nan
+        low_m, high_m = np.nanmin(z_m), np.nanmax(z_m)
+        # On level ground, both are patches; the one that is less like a height goes first.
+        for value_m in (low_m, high_m) if low_m < 0.0 else (high_m, low_m):
             z_m[_find_fill(z_m, z_m == value_m, _EXTREME_STEP_M)] = np.nan
         z_m[_find_blends(z_m)] = np.nan
 
 
-def _list_extremes(z_m: Floats) -> list[float]:
-    """The values that may fill gaps. On level ground, each is a patch, so the one least like a height comes first."""
-    low_m, high_m = float(np.nanmin(z_m)), float(np.nanmax(z_m))
-    extremes_m = [low_m, high_m] if low_m < 0.0 else [high_m, low_m]
-    values_m, counts = np.unique(z_m[:, 1:][z_m[:, 1:] == z_m[:, :-1]], return_counts=True)
-    if not len(counts):
-        return extremes_m
-    # Spikes, and the overshoot of a cubic resampling, may lie even lower than the value of the gaps.
-    commonest_m = float(values_m[np.argmax(counts)])
-    is_lowest = np.sum(z_m < commonest_m) < _WILD_SHARE * np.sum(z_m > commonest_m)
-    return [*extremes_m, commonest_m] if is_lowest else extremes_m
+def _find_low_plateau(z_m: Floats) -> Bools:
+    """The cells with the commonest value up to 0, if it lies far below the site. A blend hides their step."""
+    is_repeated = (z_m[:, 1:] == z_m[:, :-1]) & (z_m[:, 1:] <= 0.0)
+    values_m, counts = np.unique(z_m[:, 1:][is_repeated], return_counts=True)
+    commonest_m = values_m[np.argmax(counts)] if len(counts) else np.nan
+    is_plateau = z_m == commonest_m
+    others_m = z_m[np.isfinite(z_m) & ~is_plateau]
+    is_low = len(others_m) > 0 and commonest_m < np.quantile(others_m, _WILD_SHARE) - _EXTREME_STEP_M
+    return np.asarray(is_plateau & is_low)
 
 
 def _find_fill(z_m: Floats, same: Bools, step_m: float) -> Bools:

@@ -13,28 +13,13 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
+from epitransfer.pipeline.products.report.figures import method_label
+from epitransfer.pipeline.products.report.paper_table import format_metric, tabulate_methods
+
 BEGIN, END = "<!-- {}: written by `make results` -->", "<!-- end of {} -->"
 SETS = ("kitti", "hololens")
 MATCHERS = {"xfeat": "XFeat", "raft": "RAFT"}
-# Names and order as in the paper.
-COLUMNS = {
-    "epitransfer": "EpiTransfer (adaptive)",
-    "epitransfer-lateral": "fixed lateral view",
-    "epitransfer-vertical": "fixed vertical view",
-    "dlt": "Triangulation (DLT)",
-    "zoedepth": "ZoeDepth",
-    "depth-anything-v2": "Depth Anything V2",
-}
-ROWS = {
-    "abs_rel": "AbsRel ↓",
-    "rmse": "RMSE (m) ↓",
-    "rmse_log": "RMSE log ↓",
-    "mae": "MAE (m) ↓",
-    "sq_rel": "SqRel (m) ↓",
-    "delta1": "δ < 1.25 ↑",
-    "delta2": "δ < 1.25² ↑",
-    "delta3": "δ < 1.25³ ↑",
-}
+METHODS = ("epitransfer", "epitransfer-lateral", "epitransfer-vertical", "dlt", "zoedepth", "depth-anything-v2")
 
 
 def main(page: Path, runs: dict[str, Path], real: Path | None = None) -> None:
@@ -71,13 +56,13 @@ def _default_column(found: dict[str, Any]) -> dict[str, str]:
         return f"{_percent(shares['within_1_sigma'], 0)} / {_percent(shares['within_2_sigma'], 0)}"
 
     def errors(some: dict[str, Any]) -> str:
-        return f"{some['n']:,}; {_cell(some['abs_rel'])}; {_percent(some['gross_share'])}"
+        return f"{some['n']:,}; {format_metric(some['abs_rel'])}; {_percent(some['gross_share'])}"
 
     return {
         "photos": str(found["photos"]),
         "points": f"{points['count']:,}",
         "depths compared": f"{depths['n']:,}",
-        "AbsRel ↓": _cell(depths["abs_rel"]),
+        "AbsRel ↓": format_metric(depths["abs_rel"]),
         "gross errors (off by over a quarter) ↓": _percent(depths["gross_share"]),
         "within one / two sigma, with the reference's error": within(calibration),
         "the same without it": within(calibration["without_reference"]),
@@ -99,7 +84,7 @@ def paper_tables(figures: dict[str, Any]) -> Iterator[str]:
             if found := one["paper"].get(matcher):
                 done |= {matcher, *found["methods"]}
                 yield _paper_table(f"{label} (`{found['weights']}`)", found["methods"])
-    labels = {**{name: name for name in SETS}, **MATCHERS, **COLUMNS}
+    labels = {**{name: name for name in SETS}, **MATCHERS, **{name: method_label(name) for name in METHODS}}
     if missing := [label for name, label in labels.items() if name not in done]:
         print(f"left out of the tables, because their files are missing: {', '.join(missing)}", file=sys.stderr)
 
@@ -115,16 +100,10 @@ def table(name: str, run: Path) -> str:
 
 
 def _paper_table(name: str, methods: dict[str, Any]) -> str:
-    columns = {
-        title: {
-            **{label: _cell(found["common"][key]) for key, label in ROWS.items()},
-            "pixels kept": _percent(found["kept_share"]),
-            "AbsRel on all of these ↓": _cell(found["all"]["abs_rel"]),
-        }
-        for method, title in COLUMNS.items()
-        if (found := methods.get(method))
-    }
-    return _markdown(f"{name}, {methods['epitransfer']['common']['n']:,} pixels", columns)
+    found = tabulate_methods(name, methods)
+    corner, *titles = found.head
+    columns = {title: {row[0]: row[number] for row in found.rows} for number, title in enumerate(titles, 1)}
+    return _markdown(f"{name}, {corner}", columns)
 
 
 def _markdown(corner: str, columns: dict[str, dict[str, str]]) -> str:
@@ -133,10 +112,6 @@ def _markdown(corner: str, columns: dict[str, dict[str, str]]) -> str:
 
     rows = (line(label, (column[label] for column in columns.values())) for label in next(iter(columns.values())))
     return "\n".join([line(corner, columns), "|---" * (len(columns) + 1) + "|", *rows])
-
-
-def _cell(value: float | None) -> str:
-    return "none" if value is None else f"{value:.{4 if value < 10.0 else 2}f}"
 
 
 def _percent(share: float | None, digits: int = 1) -> str:

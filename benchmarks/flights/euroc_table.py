@@ -12,14 +12,11 @@ from pathlib import Path
 from benchmarks.flights.euroc_scan import UNITS_PER_M
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.flights.real_depths import MeasuredSet
+from epitransfer.pipeline.products.report.paper_table import PAPER_METRICS
 
 _BEGIN, _END = "<!-- euroc: written by `make results` -->", "<!-- end of euroc -->"
 _MODES = {"none": "as logged", "flight": "refined"}
 _METHODS = {"epitransfer": "EpiTransfer", "dlt": "DLT"}
-_ROWS = {
-    "abs_rel": "AbsRel ↓", "rmse": "RMSE (m) ↓", "rmse_log": "RMSE log ↓", "mae": "MAE (m) ↓", "sq_rel": "SqRel (m) ↓",
-    "delta1": "δ < 1.25 ↑", "delta2": "δ < 1.25² ↑", "delta3": "δ < 1.25³ ↑",
-}  # fmt: skip
 # Quoted from the paper's table of its seven indoor images, in the order of the rows.
 _PAPER = {
     "EpiTransfer": (0.092, 0.469, 0.118, 0.371, 0.052, 0.940, 0.998, 1.000),
@@ -31,7 +28,7 @@ def _columns(run: Path, label: str) -> dict[str, list[str]]:
     methods = json.loads((run / "scores" / "metrics.json").read_text(encoding="utf-8"))["methods"]
     return {
         f"{title}, {label}": [
-            *(f"{methods[method]['common'][key]:.4f}" for key in _ROWS),
+            *(f"{methods[method]['common'][key]:.4f}" for key in PAPER_METRICS),
             f"{methods[method]['common']['n']:,}",
             f"{100.0 * methods[method]['kept_share']:.1f} %",
         ]
@@ -51,7 +48,7 @@ def main() -> None:
     out.mkdir(parents=True, exist_ok=True)
     depths, photos = flight / "reference" / "depth", sorted((flight / "photos").iterdir())
     euroc = MeasuredSet("euroc", flight / "photos", flight / "trajectory.txt", depths, UNITS_PER_M, slice(None))
-    columns = {"": [*_ROWS.values(), "pixels compared", "pixels kept"]}
+    columns = {"": [*PAPER_METRICS.values(), "pixels compared", "pixels kept"]}
     for mode, label in _MODES.items():
         run = euroc.run(out / f"euroc-{mode}", photos, None, refine={"mode": mode}, depth={"methods": list(_METHODS)})
         columns |= _columns(run, label)

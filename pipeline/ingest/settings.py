@@ -138,8 +138,7 @@ class IngestConfig(SourceConfig):
         None,
         ge=-600.0,
         le=9000.0,
-        description="Height of the first take-off point, in the vertical datum of crs; it places the heights above "
-        "take-off of a flight without RTK. In metres, also for a CRS in feet (m)",
+        description="Height of the first take-off point, in the vertical datum of crs, for flights without RTK (m)",
     )
     positions_crs: str | None = Field(
         None, description="CRS of x, y, z in a positions file that does not name its own, such as EPSG:27700+5701"

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from importlib import resources
 from itertools import filterfalse
@@ -13,7 +12,7 @@ from typing import Annotated
 
 import typer
 
-from epitransfer.pipeline.core.errors import InputError, quote
+from epitransfer.pipeline.core.errors import InputError, UsageError, quote
 from epitransfer.pipeline.core.progress import say
 from epitransfer.pipeline.core.workflow_hints import format_workflow_line, format_workflow_paths
 from epitransfer.pipeline.inputs.readers.files import (
@@ -24,51 +23,88 @@ from epitransfer.pipeline.inputs.readers.files import (
     find_files,
     is_url,
 )
+from epitransfer.pipeline.inputs.readers.log_formats import read_log
 from epitransfer.stages.commands.folder_inputs import SECTION_OF_INPUT, SINGLE_INPUTS, find_flight_inputs, find_inputs
+from epitransfer.stages.commands.recipes import PLAIN_RECIPE, TRIALS, fill_recipe, find_recipe, read_workflows_file
 from epitransfer.stages.commands.seasons.layout import is_season, read_first_workflow
 from epitransfer.stages.engine.workflow import resolve_workflow
 
 _WORKFLOW, _MAKEFILE, _IGNORED = "flight.toml", "Makefile", ".gitignore"
+_TRIALS_FILE = "trials.mk"
 _RESULTS_OF_FLIGHT = ("/run/",)
 _RESULTS_OF_SEASON = ("/runs/", "/deliveries/", "/dataset/", "/dataset-*/", "/flights.csv", "/flights.parquet")
 _SUFFIXES = {"photos": IMAGE_SUFFIXES, "lidar": (*TILE_SUFFIXES, *RASTER_SUFFIXES)}
-_ACCEPT = """
-# What a delivery needs. A map that fails gets its report but no files, and `make` fails.
-# [accept]
-# verdict = "good"
-# horizontal_m = 0.1
-# vertical_m = 0.1
-# within_m = 0.05
-# coverage = 0.8
-# measured = true"""
-_MOUNT = """\
-# For a camera without a gimbal; the lever arm leads forward, right and down to it:
-# mount = { pitch_deg = -90, lever_arm_m = [0, 0, 0] }"""
+# The inputs without which a recipe does only a part of its job.
+_WITHOUT_INPUT = {
+    "lidar": "LiDAR tiles, so the report has no table of errors. To add them, remove the # before [score] and the "
+    "lines below it",
+    "control_points": "control points, so only the drone places the map. To add them, remove the # before their line",
+    "logs": "logs, so only the tags of the photos place the map. To add them, remove the # before their line",
+}
 
 
-def command(folder: Annotated[Path, typer.Argument(help="Folder with the files of one flight.")] = Path()) -> None:
+def command(
+    folder: Annotated[Path, typer.Argument(help="Folder with the files of one flight.")] = Path(),
+    recipe: Annotated[str | None, typer.Option(metavar="NAME", help="A recipe, such as paper or trials.")] = None,
+) -> None:
     """Writes a workflow, a Makefile and a .gitignore, where they are missing.
 
     A folder with `cards/` gets those of a season. A workflow stays as it is; the lines for inputs that it does
     not name are printed.
     """
+    name = None if recipe is None else find_recipe(recipe)
+    results: Sequence[str]
     if is_season(folder):
-        _write_if_missing(folder / "season.toml", read_first_workflow())
-        _write_if_missing(
-            folder / _MAKEFILE, (resources.files("epitransfer.workflows") / "season.mk").read_text("utf-8")
-        )
+        _start_season(folder, name)
+        results = _RESULTS_OF_SEASON
     else:
-        workflow = folder / _WORKFLOW
-        if os.path.lexists(workflow):
-            lines = list(_list_new_lines(workflow))
-            advice = "To use the new files:" if lines else "It names all inputs in the folder."
-            typer.echo("\n  ".join([f"{workflow}: kept as it is. {advice}", *lines]))
-        else:
-            _write_if_missing(workflow, "\n".join(_compose_workflow(_find_inputs(folder))) + "\n")
-        _write_if_missing(folder / _MAKEFILE, (resources.files(__package__) / "flight.mk").read_text("utf-8"))
-    results = _RESULTS_OF_SEASON if is_season(folder) else _RESULTS_OF_FLIGHT
+        _start_flight(folder, None if name == TRIALS else name)
+        results = _RESULTS_OF_FLIGHT
+    make = f"make -C {quote(folder)}"
+    if name == TRIALS:
+        _write_recipe(folder / _TRIALS_FILE, read_workflows_file(_TRIALS_FILE), name)
+        make += f" -f {_TRIALS_FILE}"
+        results = (*results, "/trials/")
     _write_if_missing(folder / _IGNORED, "\n".join(["# What `make` writes.", *results, ""]))
-    typer.echo(f"Next: make -C {quote(folder)}")
+    typer.echo(f"Next: {make}")
+
+
+def _start_season(folder: Path, recipe: str | None) -> None:
+    if recipe == TRIALS:
+        raise UsageError(
+            "E-INIT-04", "a season cannot have trials", where=str(folder),
+            hint=f"epitransfer init --recipe trials {quote(folder / 'cards' / 'NAME')}",
+        )  # fmt: skip
+    workflow = folder / "season.toml"
+    if recipe:
+        # Each card adds its own inputs, and a score if it has tiles.
+        _write_recipe(workflow, fill_recipe(read_workflows_file(f"{recipe}.toml"), {}).text, recipe)
+    else:
+        _write_if_missing(workflow, read_first_workflow())
+    _write_if_missing(folder / _MAKEFILE, read_workflows_file("season.mk"))
+
+
+def _start_flight(folder: Path, recipe: str | None) -> None:
+    workflow = folder / _WORKFLOW
+    if os.path.lexists(workflow):
+        lines = list(_list_new_lines(workflow))
+        advice = "To use the new files:" if lines else "It names all inputs in the folder."
+        typer.echo("\n  ".join([f"{workflow}: kept as it is. {advice}", *lines]))
+        if recipe:
+            _warn_of_kept_file(workflow, recipe)
+    else:
+        _write_if_missing(workflow, _compose_workflow(folder, recipe))
+    _write_if_missing(folder / _MAKEFILE, (resources.files(__package__) / "flight.mk").read_text("utf-8"))
+
+
+def _write_recipe(file: Path, text: str, recipe: str) -> None:
+    if os.path.lexists(file):
+        _warn_of_kept_file(file, recipe)
+    _write_if_missing(file, text)
+
+
+def _warn_of_kept_file(file: Path, recipe: str) -> None:
+    say(f"warning: the recipe {recipe} is not applied, because {file.name} exists. Rename that, and call init again")
 
 
 def _write_if_missing(file: Path, text: str) -> None:
@@ -104,32 +140,20 @@ def _list_files(names: Iterable[str], suffixes: Sequence[str] = ("",)) -> set[st
     return files
 
 
-def _find_inputs(folder: Path) -> dict[str, list[str]]:
-    """By the key of a workflow. Says what it has found, and what it leaves out."""
-    named, notes = find_flight_inputs(folder)
-    for key, names in named.items():
+def _compose_workflow(folder: Path, recipe: str | None) -> str:
+    """Says what it has found, what it leaves out, and what the recipe lacks."""
+    inputs, notes = find_flight_inputs(folder)
+    for key, names in inputs.items():
         typer.echo(f"{key}: {', '.join(names)}")
+    text = read_workflows_file(f"{recipe}.toml") if recipe else PLAIN_RECIPE
+    has_scans = "[score]" in text and any(read_log(str(folder / bag)).sweeps for bag in inputs.get("bags", ()))
+    filled = fill_recipe(text, inputs, has_scans=has_scans)
+    if "control_points" in filled.unused:
+        step = "follow the comment above" if "find_shift" in text else "remove the # before"
+        notes.append(f"the control points are not used yet. To use them, {step} their line in {_WORKFLOW}")
+    for key in filled.missing:
+        if key in _WITHOUT_INPUT and not (key == "lidar" and has_scans):
+            notes.append(f"the folder has no {_WITHOUT_INPUT[key]} in {_WORKFLOW}, and give their path")
     for note in notes:
         say(f"note: {note}")
-    if "control_points" in named:
-        say(f"note: the control points are not used yet. To use them, remove the # before their line in {_WORKFLOW}")
-    return named
-
-
-def _compose_workflow(inputs: Mapping[str, list[str]]) -> Iterator[str]:
-    lines = {
-        key: f"{key} = {json.dumps(some if some[1:] else some[0], ensure_ascii=False)}" for key, some in inputs.items()
-    }
-    lidar = lines.pop("lidar", "")
-    # Scripts add this key to the new file, and TOML allows each key once.
-    control_points = f"# {lines.pop('control_points')}" if "control_points" in lines else ""
-    yield "# Each section is one stage. `epitransfer config` lists their settings."
-    yield "[ingest]"
-    yield from lines.values()
-    if "logs" in inputs:
-        yield _MOUNT
-    yield from filter(None, ("[pair]", "[match]", "[refine]", control_points, "[depth]", "[fuse]", "# [dense]"))
-    if lidar:
-        yield from ("[score]", lidar)
-    yield "[report]"
-    yield _ACCEPT
+    return filled.text

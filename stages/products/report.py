@@ -67,7 +67,7 @@ def run(config: ReportConfig, context: Context) -> str:
     folder = context.output_path("report")
     halves: tuple[Callable[[], Any], ...] = (
         partial(_write_map, run_data, config.title, folder),
-        partial(_describe, run_data, config.title),
+        partial(_describe, run_data, config),
     )
     results: list[Any] = list(context.map_each(operator.call, halves, "halves"))
     opening, (found, flight, sections) = results
@@ -166,12 +166,12 @@ def _write_map(run_data: RunData, title: str | None, folder: Path) -> Section:
     return build_opening_section(run_data, layers)
 
 
-def _describe(run_data: RunData, title: str | None) -> tuple[dict[str, Any], list[Section], list[Section]]:
+def _describe(run_data: RunData, config: ReportConfig) -> tuple[dict[str, Any], list[Section], list[Section]]:
     from epitransfer.pipeline.products.report import page  # noqa: PLC0415
     from epitransfer.pipeline.products.report.summary import report_numbers  # noqa: PLC0415
 
     flight = page.tidy_sections(run_data, page.build_flight_sections(run_data, has_plan=run_data.points is not None))
-    return report_numbers(run_data, title), flight, page.build_other_sections(run_data)
+    return report_numbers(run_data, config.title), flight, page.build_other_sections(run_data, has_paper=config.paper)
 
 
 def _keep_page_with_photos(context: Context) -> None:

@@ -38,6 +38,11 @@ def test_the_wheel_has_the_same_code_under_one_name(installed: Path, tmp_path: P
     assert all((installed / "epitransfer" / name).is_file() for name in ("py.typed", "workflows/season.mk"))
 
 
+def test_the_wheel_has_the_recipes_but_not_the_public_flights(installed: Path) -> None:
+    of_clone = {file.name for file in (Path(__file__).parents[2] / "workflows").iterdir() if file.is_file()}
+    assert {file.name for file in (installed / "epitransfer/workflows").iterdir()} == of_clone
+
+
 @pytest.mark.parametrize("is_editable", [False, True])
 def test_the_modules_of_a_user_stay_theirs(installed: Path, tmp_path: Path, is_editable: bool) -> None:
     (tmp_path / "stages").mkdir()

@@ -14,7 +14,7 @@ RECIPES = sorted((PROJECT / "workflows").glob("*.toml"))
 def test_a_recipe(recipe):
     assert {"ingest", "fuse", "report"} <= resolve_workflow(recipe).sections.keys()
     assert recipe.read_text("utf-8").startswith("# When ")
-    assert f"| `{recipe.name}` |" in (PROJECT / "docs/make.md").read_text("utf-8")
+    assert f"| `{recipe.stem}` |" in (PROJECT / "docs/make.md").read_text("utf-8")
 
 
 @pytest.mark.parametrize("recipe", RECIPES, ids=lambda path: path.stem)

@@ -8,6 +8,7 @@ import pytest
 import rasterio
 
 from epitransfer.pipeline.core.flight import camera_poses_from_table
+from epitransfer.pipeline.products.report.paper_figures import find_epipole
 from epitransfer.pipeline.products.report.run_data import RunData
 from tests.support.flights import copied, epitransfer, run_flight
 from tests.support.real_data import PROJECT
@@ -51,17 +52,16 @@ def test_without_its_photos_a_run_says_what_it_lacks_and_the_hint_mends_it(small
 
 @pytest.mark.slow
 def test_the_papers_protocol_gives_its_table_and_figures(small_flight, tmp_path):
-    from docs.paper import EXAMPLE_SETTINGS, write_results  # noqa: PLC0415 - only the slow tests have Matplotlib
-    from docs.paper_photos import find_epipole  # noqa: PLC0415
+    from docs.paper import list_example_settings, write_results  # noqa: PLC0415 - only slow tests have Matplotlib
 
     workflow = (PROJECT / "workflows" / "paper.toml").read_text("utf-8")
     (tmp_path / "workflow.toml").write_text(workflow.replace("../example", small_flight.as_posix()), "utf-8")
-    run = run_flight(tmp_path, tmp_path / "run", "--to", "sensitivity", *EXAMPLE_SETTINGS)
+    run = run_flight(tmp_path, tmp_path / "run", "--to", "sensitivity", *list_example_settings(small_flight))
     pairs = pd.read_parquet(run / "pairs.parquet").query("selected")
     assert list(pairs.src_frame_id[1:]) == list(pairs.ref_frame_id[:-1])
     assert pd.read_parquet(run / "further_depths").empty
     write_results(run)
-    assert "fixed lateral view" in (run / "paper" / "table.md").read_text("utf-8")
+    assert "EpiTransfer, lateral view" in (run / "paper" / "table.md").read_text("utf-8")
     assert {file.stem for file in (run / "paper").glob("*.png")} == {"depths", "masked_band", "sensitivity"}
 
     # The epipole is the image of the other camera.

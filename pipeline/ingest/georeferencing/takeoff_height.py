@@ -33,7 +33,7 @@ class TakeoffHeight:
         """From the settings of `ingest` with these names. The datum is that of the CRS."""
         if height_datum not in {"auto", TAKEOFF}:
             raise UsageError(
-                "E-HEIGHT-08", "two settings contradict each other about the logged heights", where=_KEY,
+                "E-HEIGHT-08", "contradictory settings for the heights", where=_KEY,
                 found=f"ingest.height_datum = {height_datum}", expected="heights above take-off: auto or takeoff",
                 hint=f"--set ingest.height_datum=auto; or, to use the absolute heights: {_WITHOUT}",
             )  # fmt: skip
@@ -41,7 +41,7 @@ class TakeoffHeight:
         datum = crs_height_datum(parsed) if parsed and len(parsed.axis_info) == 3 else UNKNOWN
         if datum in UNCONVERTIBLE:
             raise MissingInformationError(
-                "E-HEIGHT-09", "the height of the take-off point has no vertical datum", where=_KEY,
+                "E-HEIGHT-09", "the take-off height has no vertical datum", where=_KEY,
                 found=f"ingest.crs = {parsed.name if parsed else crs}", expected="a CRS with a vertical part",
                 hint="--set ingest.crs=EPSG:GRID+VERTICAL, with the codes of your grid and of your heights, such as "
                 "5703 for NAVD88 or 5773 for sea level (EGM96)",
@@ -67,7 +67,7 @@ def refuse_corrected_heights(records: Sequence[PhotoRecord]) -> None:
     corrected = sum(map(_is_corrected, records))
     if 2 * corrected > len(records):
         raise UsageError(
-            "E-HEIGHT-10", "the flight has heights from RTK or PPK, which need no take-off point", where=_KEY,
+            "E-HEIGHT-10", "RTK and PPK need no take-off height", where=_KEY,
             found=f"corrected heights for {corrected} of {len(records)} photos", expected="a flight without RTK",
             hint=f"{_WITHOUT}; or, to use the barometer instead, as if the base station had a wrong height: "
             "--set ingest.height_datum=takeoff",

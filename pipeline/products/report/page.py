@@ -27,6 +27,8 @@ from epitransfer.pipeline.products.report.letterhead import Letterhead
 from epitransfer.pipeline.products.report.map_layers import MapLayer, find_surface
 from epitransfer.pipeline.products.report.pair_figures import list_candidates, pair_figures
 from epitransfer.pipeline.products.report.pair_picture import pair_pictures
+from epitransfer.pipeline.products.report.paper_figures import depth_sheets, mask_sheets
+from epitransfer.pipeline.products.report.paper_table import list_paper_tables
 from epitransfer.pipeline.products.report.quality_checks import MapGaps, list_stage_warnings
 from epitransfer.pipeline.products.report.run_data import (
     RunData,
@@ -122,7 +124,7 @@ def build_flight_sections(run: RunData, *, has_plan: bool = True) -> list[Sectio
     ]
 
 
-def build_other_sections(run: RunData) -> list[Section]:
+def build_other_sections(run: RunData, *, has_paper: bool = False) -> list[Section]:
     """The sections below the summary; empty ones are left out."""
     found = [
         _accuracy_section(run),
@@ -139,6 +141,7 @@ def build_other_sections(run: RunData) -> list[Section]:
             "Masks, the sky, and legs or texts that stay in place keep parts of the photos out of the map.",
             figures=tuple(photo_figures.mask_figures(run)),
         ),
+        *([_paper_section(run)] if has_paper else []),
         Section(
             "sensitivity",
             "Sensitivity",
@@ -194,6 +197,24 @@ def _accuracy_section(run: RunData) -> Section:
     return Section(
         "accuracy", "Accuracy", "", tuple(filter(None, tables)), tuple(figures), folded=tuple(filter(None, folded))
     )
+
+
+def _paper_section(run: RunData) -> Section:
+    tables = list_paper_tables(run.metrics, untrained_methods(run)) if run.metrics else []
+    lead = "The comparison of the EpiTransfer paper, for this flight."
+    of_depths = "Each dot is a kept depth."
+    if tables:
+        of_depths += f" Below: the reference, and the errors of {find_own_basis(require(run.metrics)).meaning}."
+    else:
+        lead += " Its table and the errors need a reference that shows the site: see score.lidar."
+    of_masks = "Where each method gives no depth. A white cross marks the epipole, if it lies in the photo."
+    kinds = (("depths", depth_sheets(run), of_depths), ("masks", mask_sheets(run), of_masks))
+    pictures = tuple(
+        Picture(f"paper-{kind}-{number}", sheet.title, caption, photo_figures.data_uri(np.asarray(sheet.draw())))
+        for kind, sheets, caption in kinds
+        for number, sheet in enumerate(sheets, 1)
+    )
+    return Section("paper", "Paper", lead, tuple(tables[:1]), pictures=pictures, folded=tuple(tables[1:]))
 
 
 def _name_basis(figures: Sequence[Figure], basis: Basis) -> list[Figure]:

@@ -35,7 +35,8 @@ from epitransfer.pipeline.products.report.run_data import RunData, thin_rows
 from epitransfer.pipeline.quality.verdict import Judgement, verdict_tags
 
 _SHOWN_INLIERS, _SHOWN_OUTLIERS, _LINES = 150, 50, 10
-_LINE_PX, _GAP_PX = 22, 10
+_LINE_PX = 22
+GAP_PX = 10
 _FONT = ImageFont.load_default(16)
 _KEPT = 86, 180, 233
 # For the most common reasons, and for all others.
@@ -185,7 +186,7 @@ def _draw_photos(ref: _View, src: _View, baseline: Floats, matches: pa.Table | N
             pen.line((u - 14, v, u + 14, v), "red", 4)
             pen.line((u, v - 14, u, v + 14), "red", 4)
         title = f"{view.name}: " + ("epipole (+)" if len(epipoles) else "the epipole is beyond the photo")
-        panels.append(_add_texts(panel, title if view.photo is not None else f"{view.name}: the photo is missing"))
+        panels.append(add_texts(panel, title if view.photo is not None else f"{view.name}: the photo is missing"))
     return panels
 
 
@@ -207,7 +208,7 @@ def _draw_depths(view: _View, depths: pa.Table, unit: str) -> Image.Image:
     steps = np.linspace(near, far, 4 if kept.num_rows else 0)
     colours = apply_colormap(steps, near, far, DEPTH_COLORMAP).tolist()
     legend = [(tuple(colour), f"{np.exp(step):.3g} {unit}") for colour, step in zip(colours, steps, strict=True)]
-    return _add_texts(panel, f"{view.name}: depths", legend)
+    return add_texts(panel, f"{view.name}: depths", legend)
 
 
 def _draw_masks(view: _View, depths: pa.Table) -> Image.Image:
@@ -220,7 +221,7 @@ def _draw_masks(view: _View, depths: pa.Table) -> Image.Image:
     if others:
         legend.append((_MASK_COLOURS[-1], f"{sum(count for _, count in others):,}: other reasons"))
     colours = np.array([colour_of.get(reason, _MASK_COLOURS[-1]) for reason in reasons], np.uint8)
-    return _add_texts(_draw_on_dark(view, depths, colours), f"{view.name}: kept (blue) and masked", legend)
+    return add_texts(_draw_on_dark(view, depths, colours), f"{view.name}: kept (blue) and masked", legend)
 
 
 def _draw_on_dark(view: _View, depths: pa.Table, colours: Bytes) -> Image.Image:
@@ -228,8 +229,11 @@ def _draw_on_dark(view: _View, depths: pa.Table, colours: Bytes) -> Image.Image:
     return Image.fromarray(draw_dots(view.draw_ground(is_dark=True), view.size, pixels, colours))
 
 
-def _add_texts(panel: Image.Image, title: str, legend: Sequence[tuple[tuple[int, ...], str]] = ()) -> Image.Image:
-    framed = Image.new("RGB", (max(panel.width, WIDEST_PX), panel.height + (1 + len(legend)) * _LINE_PX), "white")
+def add_texts(
+    panel: Image.Image, title: str, legend: Sequence[tuple[tuple[int, ...], str]] = (), width_px: int = WIDEST_PX
+) -> Image.Image:
+    """A panel with its title above it, and below it colours with their meanings; at least `width_px` wide."""
+    framed = Image.new("RGB", (max(panel.width, width_px), panel.height + (1 + len(legend)) * _LINE_PX), "white")
     framed.paste(panel, (0, _LINE_PX))
     pen = ImageDraw.Draw(framed)
     pen.text((0, 0), title, "black", _FONT)
@@ -241,15 +245,15 @@ def _add_texts(panel: Image.Image, title: str, legend: Sequence[tuple[tuple[int,
 
 
 def _join_panels(title: str, rows: Sequence[Sequence[Image.Image]]) -> Image.Image:
-    heights = [max(panel.height for panel in row) + _GAP_PX for row in rows]
-    top = 2 * _LINE_PX + 2 * _GAP_PX
-    sheet = Image.new("RGB", (2 * WIDEST_PX + 3 * _GAP_PX, top + sum(heights)), "white")
+    heights = [max(panel.height for panel in row) + GAP_PX for row in rows]
+    top = 2 * _LINE_PX + 2 * GAP_PX
+    sheet = Image.new("RGB", (2 * WIDEST_PX + 3 * GAP_PX, top + sum(heights)), "white")
     pen = ImageDraw.Draw(sheet)
-    pen.text((_GAP_PX, _GAP_PX), title, "black", _FONT)
+    pen.text((GAP_PX, GAP_PX), title, "black", _FONT)
     legend = "Dots: some inliers, each with one colour in both photos. Red x: some outliers. White: epipolar lines."
-    pen.text((_GAP_PX, _GAP_PX + _LINE_PX), legend, "dimgray", _FONT)
+    pen.text((GAP_PX, GAP_PX + _LINE_PX), legend, "dimgray", _FONT)
     for row, height in zip(rows, heights, strict=True):
         for column, panel in enumerate(row):
-            sheet.paste(panel, (_GAP_PX + column * (WIDEST_PX + _GAP_PX), top))
+            sheet.paste(panel, (GAP_PX + column * (WIDEST_PX + GAP_PX), top))
         top += height
     return sheet

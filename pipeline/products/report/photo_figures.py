@@ -5,9 +5,7 @@ from __future__ import annotations
 import base64
 import io
 import math
-from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
 
 import cv2
 import numpy as np
@@ -89,15 +87,7 @@ PANEL_PX = 520
 _MARGIN = {"l": 52, "r": 14, "t": 8, "b": 92}
 
 
-def image_panel(
-    key: str,
-    title: str,
-    caption: str,
-    picture: Bytes,
-    full: tuple[int, int],
-    width_px: float,
-    bar: Mapping[str, Any] | None = None,
-) -> Figure:
+def image_panel(key: str, title: str, caption: str, picture: Bytes, full: tuple[int, int], width_px: float) -> Figure:
     """An image with the pixel axes of the original photo, whose width and height are `full`; about `width_px` wide."""
     width, height = full
     # (0, 0) is the centre of the top-left pixel, so the image starts half a pixel earlier.
@@ -111,7 +101,7 @@ def image_panel(
     empty = {"type": "scatter", "mode": "markers", "x": [None], "y": [None], "hoverinfo": "skip", "showlegend": False}
     inner = (width_px - _MARGIN["l"] - _MARGIN["r"]) * height / width
     height_px = round(inner) + _MARGIN["t"] + _MARGIN["b"]
-    return Figure(key, title, caption, ({**empty, "marker": bar} if bar else empty,), layout, height_px)
+    return Figure(key, title, caption, (empty,), layout, height_px)
 
 
 def mask_figures(run: RunData) -> list[Figure]:

@@ -17,6 +17,7 @@ class ReportConfig(SourceConfig):
     logo: str | None = path_field("Your logo beside it: a PNG or JPEG file")
     outlines: str | None = path_field("Polygons to draw on the map of the PDF; default: those of --area")
     volumes: bool = Field(default=True, description="Whether the PDF lists the volume in each of these polygons")
+    paper: bool = Field(default=False, description="Whether to add the paper's table and figures")
     overlays: Paths = path_field(
         "Drawings whose lines lie over the maps: DXF, KML or GeoJSON; a file, a folder, a glob, or a list of these"
     )

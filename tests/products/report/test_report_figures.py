@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import shutil
 from collections.abc import Mapping
 from dataclasses import replace
@@ -22,19 +23,17 @@ from hypothesis.extra import numpy as hnp
 from pyproj import CRS, Transformer
 from scipy.spatial import KDTree
 
-from docs import paper_photos
 from epitransfer.pipeline.core.flight import numpy_column, numpy_columns
-from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bytes, Floats
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.points.geoparquet import PointDataset, tile_table, write_dataset
-from epitransfer.pipeline.products.report import error_figures, map_figures
+from epitransfer.pipeline.products.report import error_figures, map_figures, paper_figures
 from epitransfer.pipeline.products.report.error_figures import cell_means, read_depth_errors
 from epitransfer.pipeline.products.report.figures import (
     DEPTH_COLORMAP,
     DIVERGING_COLORMAP,
     SEQUENTIAL_COLORMAP,
-    Figure,
     apply_colormap,
     plotly_array,
     plotly_colorscale,
@@ -69,15 +68,6 @@ def decoded(spec: Mapping[str, str]) -> AnyArray:
     """What plotly makes of a typed array."""
     flat = np.frombuffer(base64.b64decode(spec["bdata"]), "<" + spec["dtype"])
     return flat.reshape([int(n) for n in spec["shape"].split(",")]) if "shape" in spec else flat
-
-
-def picture_of(figure: Figure) -> Bytes:
-    """The picture of a panel, red, green, blue."""
-    kind, _, text = figure.layout["images"][0]["source"].partition(",")
-    assert kind == "data:image/jpeg;base64"
-    found = cv2.imdecode(np.frombuffer(base64.b64decode(text), np.uint8), cv2.IMREAD_COLOR)
-    assert found is not None
-    return np.asarray(found[:, :, ::-1], np.uint8)
 
 
 @pytest.fixture(scope="module")
@@ -387,74 +377,70 @@ def test_a_camera_s_pyramid_opens_towards_what_it_sees() -> None:
 # Pictures
 
 
-def test_the_worst_the_median_and_the_best_frame_are_among_those_shown(run: RunData) -> None:
+def test_the_best_the_median_and_the_worst_frame_are_shown(run: RunData) -> None:
     assert run.metrics is not None
     per_frame = run.metrics["methods"]["epitransfer"]["per_frame"]
     ranked = sorted((one for one in per_frame if one["all"]["n"]), key=lambda one: float(one["all"]["abs_rel"]))
-    chosen = paper_photos.select_frames(run)
-    assert len(chosen) == min(paper_photos.MAX_SHOWN_FRAMES, len(per_frame))
-    assert list(chosen) == sorted(chosen)
-    assert chosen[ranked[-1]["frame_id"]].startswith("largest error")
-    assert chosen[ranked[0]["frame_id"]].startswith("smallest error")
-    assert sum(why.startswith("median error") for why in chosen.values()) == 1
-    plain = paper_photos.select_frames(without(run, "scores"))
-    assert set(plain.values()) == {"evenly spread selection"}
-    assert list(plain) == list(chosen)
+    chosen = paper_figures.select_frames(run)
+    assert list(chosen) == [ranked[place]["frame_id"] for place in (0, len(ranked) // 2, -1)]
+    assert chosen[ranked[-1]["frame_id"]] == f"the largest error, AbsRel {ranked[-1]['all']['abs_rel']:.4f}"
+    assert list(paper_figures.select_frames(without(run, "scores")).values()) == [""] * 3
 
 
-def test_a_row_has_the_photo_every_method_and_the_errors(run: RunData) -> None:
-    rows = paper_photos.overlay_rows(run)
-    methods = list(run.setting("depth", "methods"))
-    for row in rows:
-        names = [figure.key.removeprefix(f"overlay-{row.frame_id}-") for figure in row.panels]
-        assert names[0] == "photo"
-        assert names[1:3] == methods[:2]
-        assert set(names[1 : 1 + len(methods)]) == set(methods)
-        assert names[1 + len(methods) :] == [f"{name}-error" for name in methods[:2]]
-        bars = [figure.traces[0].get("marker", {}) for figure in row.panels[1 : 1 + len(methods)]]
-        assert len({(bar["cmin"], bar["cmax"]) for bar in bars}) == 1
-        assert len({figure.height_px for figure in row.panels}) == 1
+def test_a_sheet_has_the_depths_of_every_method_above_its_errors(run: RunData) -> None:
+    labels = ["EpiTransfer", "Triangulation (DLT)", "EpiTransfer, lateral view", "EpiTransfer, vertical view"]
+    sheet = paper_figures.depth_sheets(run)[0]
+    depths, errors = sheet.rows
+    assert [panel.title.partition(":")[0] for panel in depths[1:-1]] == labels
+    assert [panel.title for panel in errors[:-1]] == ["Reference", *(f"Error of {label}" for label in labels)]
+    drawn = np.asarray(sheet.draw())
+    assert np.array_equal(drawn[32:332, 420:820], depths[1].picture)
 
 
 def test_depths_are_painted_at_their_pixels_and_nowhere_else(run: RunData) -> None:
-    row = paper_photos.overlay_rows(run)[0]
-    photo, published = row.panels[0], row.panels[1]
+    photo, published, *_, legend = paper_figures.depth_sheets(run)[0].rows[0]
     table = pq.read_table(run.paths["depths"])
     mine = table.filter(
-        (pc.field("frame_id") == row.frame_id) & (pc.field("method") == "epitransfer") & pc.field("kept")
+        (pc.field("frame_id") == photo.title) & (pc.field("method") == "epitransfer") & pc.field("kept")
     )
-    assert published.caption == f"{mine.num_rows:,} depths."
-    picture = picture_of(published).astype(int)
-    assert picture.shape == picture_of(photo).shape
-    assert picture.shape == (360, 480, 3)
-    at = np.round(numpy_columns(mine, ("u", "v"))).astype(int)
-    # JPEG keeps colour in blocks of two pixels; a dot is wider than that.
-    assert (np.ptp(picture[at[:, 1], at[:, 0]], axis=1) > 40).mean() > 0.97
+    assert published.title == f"EpiTransfer: {mine.num_rows:,} depths"
+    picture = published.picture.astype(int)
+    assert picture.shape == photo.picture.shape == (300, 400, 3)
+    at = np.round((numpy_columns(mine, ("u", "v")) + 0.5) * 400 / 480 - 0.5).astype(int)
+    assert (np.ptp(picture[at[:, 1], at[:, 0]], axis=1) > 40).all()
     marked = np.zeros(picture.shape[:2], np.uint8)
     marked[at[:, 1], at[:, 0]] = 1
-    far = cv2.dilate(marked, np.ones((15, 15), np.uint8)) == 0
+    far = cv2.dilate(marked, np.ones((9, 9), np.uint8)) == 0
     assert far.sum() > 1000
-    assert (np.ptp(picture[far], axis=1) > 30).mean() < 1e-3
-    # Near is yellow, where red outweighs blue; far is violet.
-    bar = published.traces[0]["marker"]
+    assert not np.ptp(picture[far], axis=1).any()
+    # A dot has the colour that the legend gives its depth.
     depth = np.asarray(numpy_column(mine, "depth_m"), np.float64)
-    warm = picture[at[:, 1], at[:, 0], 0] - picture[at[:, 1], at[:, 0], 2]
-    third = (bar["cmax"] - bar["cmin"]) / 4.0
-    assert np.median(warm[depth < bar["cmin"] + third]) > 40
-    assert np.median(warm[depth > bar["cmax"] - third]) < -40
+    for colour, text in legend.legend[1:-1]:
+        rows = np.argsort(np.abs(depth - float(text.removesuffix(" m"))))[:9]
+        assert np.median(picture[at[rows, 1], at[rows, 0]], axis=0) == pytest.approx(colour, abs=20)
 
 
 @pytest.mark.costly
 def test_errors_are_coloured_by_their_sign(run: RunData, tmp_path: Path) -> None:
-    for sign, colder in ((1.0, 0), (-1.0, 2)):
-        folder = _scores_with(run, tmp_path / f"{sign}", lambda r, sign=sign: r * (1.0 + 0.1 * sign))
-        row = paper_photos.overlay_rows(RunData({**run.paths, "scores": folder}, run.records))[0]
-        figure = next(one for one in row.panels if one.key.endswith("epitransfer-error"))
-        assert figure.traces[0]["marker"]["cmax"] == pytest.approx(10.0)
-        picture = picture_of(figure).astype(int)
+    for sign, strongest in ((1.0, 0), (-1.0, 2)):
+        folder = _scores_with(run, tmp_path / f"{sign}", lambda r, sign=sign: r * (1.0 + 0.09 * sign))
+        _, errors = paper_figures.depth_sheets(RunData({**run.paths, "scores": folder}, run.records))[0].rows
+        assert errors[-1].legend[-1][1] == "+10 %"
+        picture = errors[1].picture.astype(int)
         dots = picture[np.ptp(picture, axis=2) > 60]
         assert len(dots) > 500
-        assert (np.argmax(dots, axis=1) == colder).mean() > 0.97
+        assert (np.argmax(dots, axis=1) == strongest).all()
+
+
+def test_the_legend_of_a_masked_band_counts_the_reasons_of_its_pair(run: RunData) -> None:
+    sheet = paper_figures.mask_sheets(run)[0]
+    depths = pq.read_table(run.paths["depths"]).filter(pc.field("pair_id") == sheet.title.split()[-1])
+    reasons = depths.filter(pc.field("method") == "epitransfer-lateral")["reason"].to_pylist()
+    lateral = next(panel for panel in sheet.rows[0] if "lateral" in panel.title)
+    counts = {text.partition(": ")[2]: int(text.partition(":")[0].replace(",", "")) for _, text in lateral.legend}
+    assert counts["near the trifocal plane"] == reasons.count("near the trifocal plane") > 0
+    assert (counts["kept"], sum(counts.values())) == (reasons.count(""), len(reasons))
+    assert (lateral.picture == lateral.legend[2][0]).all(axis=2).any()
 
 
 def _scores_with(run: RunData, folder: Path, depth_of: Any, name: str | None = None) -> Path:
@@ -475,8 +461,8 @@ def _scores_with(run: RunData, folder: Path, depth_of: Any, name: str | None = N
 def test_a_learned_method_is_shown_from_its_scored_pixels(run: RunData, tmp_path: Path) -> None:
     folder = _scores_with(run, tmp_path / "scores", lambda r: 1.5 * r, "zoedepth")
     scored = RunData({**run.paths, "scores": folder}, run.records)
-    row = paper_photos.overlay_rows(scored)[0]
-    assert "ZoeDepth" in [figure.title for figure in row.panels]
+    depths, _ = paper_figures.depth_sheets(scored)[0].rows
+    assert any(re.fullmatch(r"ZoeDepth: [1-9][\d,]+ depths", panel.title) for panel in depths)
     spread = error_figures.error_map_figures(scored)[0]
     zoe = next(trace for trace in spread.traces if trace["name"].startswith("ZoeDepth"))
     assert "100.0 % outside" in zoe["name"]
@@ -492,15 +478,13 @@ def test_without_scores_there_are_no_errors_and_without_photos_the_ground_is_gre
     ingest = {**run.records["ingest"], "facts": {**run.records["ingest"]["facts"], "photo_root": "/nowhere"}}
     # In another folder there are no previews either.
     lost = replace(bare, paths={**bare.paths, "images": tmp_path / "images"}, records={**run.records, "ingest": ingest})
-    for row in paper_photos.overlay_rows(lost):
-        assert not any(figure.key.endswith("error") for figure in row.panels)
-        assert "missing" in row.panels[0].caption
-        assert picture_of(row.panels[0]).std() < 1.0
-        assert (np.ptp(picture_of(row.panels[1]).astype(int), axis=2) > 40).any()
+    ((photo, published, *_),) = paper_figures.depth_sheets(lost)[0].rows
+    assert photo.picture.std() < 1.0
+    assert (np.ptp(published.picture.astype(int), axis=2) > 40).any()
 
 
-def test_without_depths_there_are_no_rows(run: RunData) -> None:
-    assert paper_photos.overlay_rows(without(run, "depths")) == []
+def test_without_depths_there_are_no_sheets(run: RunData) -> None:
+    assert paper_figures.depth_sheets(without(run, "depths")) == paper_figures.mask_sheets(without(run, "depths")) == []
 
 
 # Errors

@@ -11,7 +11,6 @@ import pytest
 import epitransfer as library
 from epitransfer.pipeline.quality.score_bases import tabulate_scores
 from tests.support.flights import copied, epitransfer
-from tests.support.real_data import PROJECT
 
 
 def read_metrics(run):
@@ -69,7 +68,8 @@ def test_three_baselines_give_one_table(shared, commands, tmp_path):
         '[ingest]\nphotos = "photos"\nlogs = "flight.BIN"\ncamera = "camera.yaml"\nmount.pitch_deg = -20\n'
         '[pair]\n[match]\n[refine]\n[depth]\nmethods = ["epitransfer", "dlt"]\n[fuse]\n[score]\nlidar = "lidar.laz"\n'
     )
-    recipe = ["make", "-f", PROJECT / "workflows/trials.mk", "VALUES=[3,6] [8,16] [18,30]"]
+    assert epitransfer("init", flight, "--recipe", "trials").stdout.endswith(" -f trials.mk\n")
+    recipe = ["make", "-f", "trials.mk", "VALUES=[3,6] [8,16] [18,30]", "OPTIONS=--jobs 1"]
     variables = os.environ | {"PATH": f"{commands}{os.pathsep}{os.environ['PATH']}"}
     done = subprocess.run(recipe, cwd=flight, env=variables, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

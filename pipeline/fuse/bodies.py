@@ -28,6 +28,7 @@ class SeenPoints:
 
     xyz: Floats  # (m, 3)
     is_good: Bools  # (m,) whether nothing doubts it so far
+    is_on_pole: Bools  # (m,)
     ref: Ints  # (m,) its best photo
     point: Ints  # (n,)
     photo: Ints  # (n,)

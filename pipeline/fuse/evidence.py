@@ -50,11 +50,14 @@ class Evidence:
     quality: Ints
 
 
-def weigh_evidence(observed: DepthObservations, track: Ints, best: Ints, n_pairs: Ints) -> Evidence:
-    """For points with these best observations (m,), and so many pairs (m,). No point's result depends on another's."""
-    is_refuted = _OPTIONS.objection * observed.n_objections[best] >= n_pairs
+def weigh_evidence(observed: DepthObservations, track: Ints, best: Ints, n_pairs: Ints, is_on_pole: Bools) -> Evidence:
+    """For points with these best observations (m,), and so many pairs (m,). No point's result depends on another's.
+
+    A pole has another background in each photo, so neither that nor a photo's objection speaks against its points.
+    """
+    is_refuted = (_OPTIONS.objection * observed.n_objections[best] >= n_pairs) & ~is_on_pole
     variance = _measure_excess_variance(observed, track, best)
-    variance += _compare_with_neighbours(observed, best, n_pairs)
+    variance += _compare_with_neighbours(observed, best, n_pairs) * ~is_on_pole
     variance += is_refuted * _OPTIONS.of_refuted**2
 
     # Errors of the poses move all points of a photo, and make none worse than the others.

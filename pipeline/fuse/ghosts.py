@@ -27,13 +27,14 @@ from epitransfer.pipeline.fuse.vehicles import find_moving_points
 from epitransfer.schemas import GHOSTS
 
 IS_DRIFTING = "is_drifting"
-"""The column that the points of a `FusedTile` have beside those of `points`."""
+IS_ON_POLE = "is_on_pole"
+"""The two columns that the points of a `FusedTile` have beside those of `points`."""
 MARGIN = 0.3
 """The points around a tile that are tested with it, as a share of their depth."""
 # Fewer points show no ground.
 _FEWEST_POINTS = 100
 _BLUR_PX = 0.7
-_TESTED = [*"xyz", "quality", "frame_id", IS_DRIFTING]
+_TESTED = [*"xyz", "quality", "frame_id", IS_DRIFTING, IS_ON_POLE]
 
 
 class GhostCause(StrEnum):
@@ -127,6 +128,7 @@ def _gather(tiles: Sequence[FusedTile], scene: FusionInputs) -> SeenPoints:
     return SeenPoints(
         xyz=scene.transform.enu_from_crs(coordinates(points)),
         is_good=(numpy_column(points, "quality") < WORST_QUALITY) & ~numpy_column(points, IS_DRIFTING),
+        is_on_pole=numpy_column(points, IS_ON_POLE),
         ref=ref.to_numpy().astype(np.int64),
         point=numpy_column(observations, "point") + firsts.repeat([tile.observations.num_rows for tile in tiles]),
         photo=photo.to_numpy().astype(np.int64),
@@ -144,7 +146,7 @@ def _read_grey(scene: FusionInputs, photo: int) -> tuple[Singles, Camera]:
 
 def remove_ghosts(tile: FusedTile, found: GhostFindings, scene: FusionInputs) -> FusedTile:
     """The tile as it is published: without the refuted points, and with the doubt in the sigmas of unproven ones."""
-    tile = FusedTile(tile.points.drop_columns(IS_DRIFTING), tile.observations)
+    tile = FusedTile(tile.points.drop_columns([IS_DRIFTING, IS_ON_POLE]), tile.observations)
     if found.doubt.any():
         tile = _add_doubt(tile, found.doubt, scene)
     is_kept = (found.cause == "") | (found.cause == GhostCause.UNPROVEN)

@@ -36,9 +36,10 @@ from epitransfer.pipeline.fuse.covariances import (
 from epitransfer.pipeline.fuse.depth_observations import DepthObservations, compact_rows
 from epitransfer.pipeline.fuse.drift import DRIFT_OPTIONS, DriftOptions, find_drifting_points, flight_directions
 from epitransfer.pipeline.fuse.evidence import weigh_evidence
-from epitransfer.pipeline.fuse.ghosts import IS_DRIFTING
+from epitransfer.pipeline.fuse.ghosts import IS_DRIFTING, IS_ON_POLE
 from epitransfer.pipeline.fuse.observations import FusionInputs, split_into_strips
 from epitransfer.pipeline.fuse.point_tracks import assign_tracks, best_of_each_pair, check_tracks
+from epitransfer.pipeline.fuse.poles import find_poles
 from epitransfer.schemas.observations import OBSERVATIONS
 
 # Even the height of a level ray is off by this share of the ground that a pixel covers. The scatter of the neighbours
@@ -315,8 +316,8 @@ def fuse_tile_with_tracks(
 ) -> tuple[pa.Table, pa.Table, FusionCounts]:
     """Fuses the observations in and around one tile, from the folder with its name by `write_by_tile`.
 
-    Returns the tile's rows of `points` along its Hilbert curve and with IS_DRIFTING, those of `observations`,
-    and the counts.
+    Returns the tile's rows of `points` along its Hilbert curve with IS_DRIFTING and IS_ON_POLE, those of
+    `observations`, and the counts.
     """
     strips: list[tuple[pa.Table, pa.Table, FusionCounts]] = []
     for west, east, observed in split_into_strips(sorted(folder.glob("*.np[yz]")), limits.most_observations):
@@ -365,13 +366,15 @@ def _fuse_strip(
         counts[name] = int((left & wrong).sum())
         left &= ~wrong
     rows = np.flatnonzero(left)
-    evidence = weigh_evidence(joined.observed, joined.track, merged.best, _count_baselines(joined, scene))
+    is_on_pole = find_poles(merged.xyz, joined.observed.sight[merged.best])
+    evidence = weigh_evidence(joined.observed, joined.track, merged.best, _count_baselines(joined, scene), is_on_pole)
     is_drifting = np.zeros(len(left), np.bool_)
     if limits.drift and len(rows):
         is_drifting = _is_drifting(joined, merged, scene, limits.drift)
     merged = _add_depth_error(merged, joined.observed, evidence.sigma)
     points = _table(scene, joined.observed, merged, rows, evidence.quality[rows], tile)
     points = points.append_column(IS_DRIFTING, pa.array(is_drifting[rows]))
+    points = points.append_column(IS_ON_POLE, pa.array(is_on_pole[rows]))
     seen = _observations_table(scene, joined, merged, evidence.sigma, rows, tile, first)
     return points, seen, FusionCounts(**counts)
 

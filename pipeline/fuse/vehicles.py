@@ -1,7 +1,7 @@
 """Finds vehicles that move along a line of flight. Their motion looks like parallax, so they float or sink.
 
 Such a body is refuted if it lies under the measured ground, or if photos beside that line do not show it.
-Otherwise its photos are exactly those of a narrow roof or a trench. It is then *unproven*.
+Otherwise its photos are exactly those of a narrow roof or a trench. It is then *unproven*, unless it is part of a pole.
 """
 
 from __future__ import annotations
@@ -102,7 +102,8 @@ def _measure_unproven(seen: SeenPoints, bodies: Bodies, is_ground: Bools, is_dee
     is_clear = (np.abs(bodies.mean(rise_m)) > least_rise_m) & (bodies.mean(smooth_share) > 0.5)
     is_many = bodies.size >= _FEW_POINTS
     is_surrounded = np.hypot(bodies.mean(east), bodies.mean(north)) < _ONE_SIDED
-    is_unproven = (is_clear & (is_many | is_surrounded)) | (is_deep & is_many)
+    is_pole = (bodies.mean(seen.is_on_pole) > 0.5) & (bodies.mean(rise_m) > 0.0)
+    is_unproven = (is_clear & ~is_pole & (is_many | is_surrounded)) | (is_deep & is_many)
     return np.asarray(np.where(rise_m < 0.0, _VEHICLE_M - rise_m, rise_m) * is_unproven[bodies.body])
 
 

@@ -13,7 +13,7 @@ import numpy as np
 from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
-from epitransfer.pipeline.core.geometry.groups import argmin_by_group, number_groups, sum_by_group
+from epitransfer.pipeline.core.geometry.groups import argmin_by_group, number_groups
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,10 +21,10 @@ class _PoleOptions:
     """The sizes of poles and of what moves."""
 
     # The points of a pole lie so near its axis. Other points count as beside it up to the second distance.
-    radius_m: float = 0.9
+    radius_m: float = 1.0
     clearing_m: float = 3.0
     # A point beside a pole also counts against those that are so much higher, since ground and roofs are uneven.
-    uneven_m: float = 0.5
+    uneven_m: float = 0.3
     # A point beside a pole outweighs so many on it. A cross-arm is then tolerated, and a wall is not.
     beside_weight: int = 2
     # So many of the highest points give the first axis.
@@ -32,11 +32,10 @@ class _PoleOptions:
     fewest_points: int = 3
     # The sine of a ray's angle from the vertical. Along steeper rays, wrong depths form a plumb line too.
     least_slant: float = 0.3
-    person_height_m: float = 2.0
+    # What moves is no taller than a lorry. If it is so many times as tall as wide, it is no taller than a person.
     lorry_height_m: float = 4.5
-    lorry_width_m: float = 2.5
-    # The largest chance that the points on the back of a lorry lie as close to a plumb line.
-    chance: float = 0.05
+    slenderness: float = 3.0
+    person_height_m: float = 2.0
 
 
 _OPTIONS = _PoleOptions()
@@ -58,18 +57,15 @@ def find_poles(xyz: Floats, sight: Floats) -> Bools:
 
     starts = np.searchsorted(peak, np.arange(len(peaks) + 1))
     highest = np.minimum(starts[:-1, None] + np.arange(_OPTIONS.top_points), starts[1:, None] - 1)
-    first_axis_m = np.median(offset_m[highest, :2], axis=1)
-    shaft = _follow_shafts(peak, offset_m, first_axis_m)
+    axis_m = np.median(offset_m[highest, :2], axis=1)
     # The top may be a lamp or a cross-arm, so the shaft gives the final axis.
-    is_found = np.zeros(len(peaks), np.bool_)
-    is_found[peak[shaft]] = True
-    axis_m = np.array([np.bincount(peak[shaft], one, len(peaks)) for one in offset_m[shaft, :2].T]).T
-    axis_m /= np.maximum(np.bincount(peak[shaft], minlength=len(peaks)), 1)[:, None]
+    shaft = _follow_shafts(peak, offset_m, axis_m)
+    found, pole = np.unique(peak[shaft], return_inverse=True)
+    axis_m[found] = np.add(*_find_corners(pole, offset_m[shaft, :2])) / 2.0
     shaft = _follow_shafts(peak, offset_m, axis_m)
     shaft = shaft[is_slanted[shaft]]
-    if len(shaft):
-        pole = number_groups(peak[shaft])
-        is_on_pole[point[shaft[_is_no_vehicle(pole, offset_m[shaft])[pole]]]] = True
+    _, pole = np.unique(peak[shaft], return_inverse=True)
+    is_on_pole[point[shaft[_is_no_vehicle(pole, offset_m[shaft])[pole]]]] = True
     return is_on_pole
 
 
@@ -99,11 +95,14 @@ def _follow_shafts(peak: Ints, offset_m: Floats, axis_m: Floats) -> Ints:
 
 def _is_no_vehicle(pole: Ints, xyz: Floats) -> Bools:
     """(p,) whether the points (n, 3) of each pole (n,) rule out a person and a lorry."""
-    count = np.bincount(pole)
-    span_m = np.column_stack([one[argmin_by_group(-one, pole)] - one[argmin_by_group(one, pole)] for one in xyz.T])
-    height_m = span_m[:, 2]
-    share = np.minimum(np.hypot(span_m[:, 0], span_m[:, 1]) / _OPTIONS.lorry_width_m, 1.0)
-    # The distribution of the range of evenly spread values.
-    chance = share ** (count - 1) * (count - (count - 1) * share)
-    is_slender = (chance < _OPTIONS.chance) & (height_m > _OPTIONS.person_height_m)
-    return np.asarray((count >= _OPTIONS.fewest_points) & (is_slender | (height_m > _OPTIONS.lorry_height_m)))
+    low_m, high_m = _find_corners(pole, xyz)
+    east_m, north_m, height_m = (high_m - low_m).T
+    slender_m = _OPTIONS.slenderness * np.hypot(east_m, north_m)
+    is_tall = height_m > np.clip(slender_m, _OPTIONS.person_height_m, _OPTIONS.lorry_height_m)
+    return np.asarray(is_tall & (np.bincount(pole) >= _OPTIONS.fewest_points))
+
+
+def _find_corners(pole: Ints, places: Floats) -> tuple[Floats, Floats]:
+    """The lowest and the highest coordinates (p, k) of the places (n, k) of each pole (n,), which are sorted by it."""
+    first = np.flatnonzero(np.diff(pole, prepend=-1))
+    return np.minimum.reduceat(places, first), np.maximum.reduceat(places, first)

@@ -34,7 +34,7 @@ class _PoleOptions:
     least_slant: float = 0.3
     # What moves is no taller than a lorry. If it is so many times as tall as wide, it is no taller than a person.
     lorry_height_m: float = 4.5
-    slenderness: float = 3.0
+    slenderness: float = 2.5
     person_height_m: float = 2.0
 
 

@@ -53,7 +53,6 @@ def find_poles(xyz: Floats, sight: Floats) -> Bools:
     peak = around["i"][order]
     point = around["j"][order]
     offset_m = xyz[point] - xyz[peaks[peak]]
-    is_slanted = np.hypot(*sight[point, :2].T) > _OPTIONS.least_slant * np.linalg.norm(sight[point], axis=1)
 
     starts = np.searchsorted(peak, np.arange(len(peaks) + 1))
     highest = np.minimum(starts[:-1, None] + np.arange(_OPTIONS.top_points), starts[1:, None] - 1)
@@ -63,7 +62,8 @@ def find_poles(xyz: Floats, sight: Floats) -> Bools:
     found, pole = np.unique(peak[shaft], return_inverse=True)
     axis_m[found] = np.add(*_find_corners(pole, offset_m[shaft, :2])) / 2.0
     shaft = _follow_shafts(peak, offset_m, axis_m)
-    shaft = shaft[is_slanted[shaft]]
+    rays = sight[point[shaft]]
+    shaft = shaft[np.hypot(*rays[:, :2].T) > _OPTIONS.least_slant * np.linalg.norm(rays, axis=1)]
     _, pole = np.unique(peak[shaft], return_inverse=True)
     is_on_pole[point[shaft[_is_no_vehicle(pole, offset_m[shaft])[pole]]]] = True
     return is_on_pole
@@ -71,7 +71,8 @@ def find_poles(xyz: Floats, sight: Floats) -> Bools:
 
 def _find_peaks(xyz: Floats) -> Ints:
     """The rows of the points that are the highest of their clearing, where heights differ by more than a person's."""
-    column, row = ((xyz[:, :2] - xyz[:, :2].min(axis=0)) // _OPTIONS.clearing_m).astype(np.int64).T
+    cells = np.floor(xyz[:, :2] / _OPTIONS.clearing_m).astype(np.int64)
+    column, row = (cells - cells.min(axis=0)).T
     cell = number_groups(column * (row.max() + 1) + row)
     top = argmin_by_group(-xyz[:, 2], cell)
     bottom = argmin_by_group(xyz[:, 2], cell)

@@ -35,11 +35,12 @@ def observe(depths_m, *, sight=AHEAD, match=0.002, poses=0.0, **evidence):
     )
 
 
-def weigh(*points):
+def weigh(*points, is_on_pole=False):
     """The sigma and the quality of the first point."""
     n_pairs = np.array([len(point) for point in points])
     track = np.repeat(np.arange(len(points)), n_pairs)
-    found = weigh_evidence(DepthObservations.concatenate(points), track, np.cumsum(n_pairs) - n_pairs, n_pairs)
+    best = np.cumsum(n_pairs) - n_pairs
+    found = weigh_evidence(DepthObservations.concatenate(points), track, best, n_pairs, np.full(len(best), is_on_pole))
     return found.sigma[0], found.quality[0]
 
 
@@ -72,6 +73,12 @@ def test_a_pole_that_three_pairs_agree_on_is_good_and_one_pair_does_not_prove_it
     pole = {"sight": sight, "off_side": 0.3, "off_surface": 0.3}
     assert weigh(observe([50.0] * 3, **pole))[1] == 3
     assert weigh(observe([50.0], **pole))[1] == 4
+
+
+def test_the_other_points_of_a_pole_prove_one_pair_but_excuse_no_pairs_that_differ():
+    before_ground = {"off_side": 0.3, "off_surface": 0.3, "n_objections": 1}
+    assert weigh(observe([50.0], **before_ground), is_on_pole=True) == (0.0, 3)
+    assert weigh(observe([45.0, 50.0, 55.0], **before_ground), is_on_pole=True)[1] == 4
 
 
 def test_a_weak_match_near_the_epipole_is_good_until_its_sigma_is_useless():

@@ -8,6 +8,7 @@ import pytest
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.fuse.bodies import GAP, SeenPoints, find_roofs, join_bodies
 from epitransfer.pipeline.fuse.mirrors import find_mirror_images
+from epitransfer.pipeline.fuse.poles import find_poles
 from epitransfer.pipeline.fuse.vehicles import find_moving_points
 from epitransfer.pipeline.products.stereo.sparse_ghosts import SparseGhosts
 
@@ -29,7 +30,9 @@ def observe(thing, photos, ground, n_photos=10):
     of_thing = [(point, photo) for point in range(len(thing)) for photo in photos]
     of_ground = [(point, photo) for point in range(len(thing), len(xyz)) for photo in range(n_photos)]
     point, photo = np.array(of_thing + of_ground).T
-    seen = SeenPoints(xyz, np.ones(len(xyz), bool), np.full(len(xyz), 2), point, photo, CENTRES, np.array([DOWN] * 10))
+    is_good = np.ones(len(xyz), bool)
+    is_on_pole = find_poles(xyz, xyz - CENTRES[2])
+    seen = SeenPoints(xyz, is_good, is_on_pole, np.full(len(xyz), 2), point, photo, CENTRES, np.array([DOWN] * 10))
     bodies = join_bodies(seen)
     return seen, bodies, find_roofs(xyz, bodies.triangles, GAP * bodies.range_m)
 
@@ -72,6 +75,64 @@ def test_one_strip_leaves_it_unproven_by_its_height():
     is_refuted, off_ground_m = judge_box(6.0, FIRST_STRIP, bare_m=4.0, n_photos=5)
     assert not is_refuted.any()
     assert off_ground_m == pytest.approx(6.0, abs=0.1)
+
+
+def scatter(size_m, count, *, foot_m=0.0, east_m=20.0):
+    """Points in an upright box beside the first strip, from its foot to its top."""
+    shares = np.random.default_rng(1).uniform(-0.5, 0.5, (count, 3))
+    shares[:, 2] = np.linspace(0.0, 1.0, count)
+    return shares * size_m + (east_m, 5.0, foot_m)
+
+
+def judge_beside_one_strip(thing):
+    """Whether its points are on a pole, and how far off they may be."""
+    seen, bodies, roof_m = observe(thing, FIRST_STRIP, lay_out(-25.0, 35.0, -30.0, 30.0, lambda x, _: 0.0 * x), 5)
+    assert not seen.is_on_pole[len(thing) :].any()
+    off_ground_m = find_moving_points(seen, bodies, roof_m, bodies.is_in_large).off_ground_m
+    return seen.is_on_pole[: len(thing)], off_ground_m[: len(thing)]
+
+
+@pytest.mark.parametrize(
+    "pole",
+    [
+        pytest.param(scatter((1.2, 1.2, 9.0), 14, foot_m=1.0), id="mast"),
+        pytest.param(scatter((1.2, 1.2, 6.0), 8, foot_m=9.0), id="hidden foot"),
+        pytest.param(scatter((0.3, 0.3, 2.5), 3, foot_m=1.5), id="three points"),
+    ],
+)
+def test_a_pole_stands_still(pole):
+    is_on_pole, off_ground_m = judge_beside_one_strip(pole)
+    assert is_on_pole.all()
+    assert not off_ground_m.any()
+
+
+def test_a_cross_arm_does_not_hide_its_pole():
+    arm = [(east_m, 5.0, 12.2) for east_m in (18.2, 18.6, 21.5)]
+    is_on_pole, _ = judge_beside_one_strip(np.vstack([scatter((0.5, 0.5, 10.0), 15, foot_m=2.0), arm]))
+    assert is_on_pole.tolist() == [True] * 15 + [False] * 3
+
+
+@pytest.mark.parametrize(
+    "thing",
+    [
+        pytest.param(scatter((2.0, 0.1, 3.5), 30, foot_m=5.0), id="front of a lorry"),
+        pytest.param(scatter((2.0, 10.0, 3.5), 90, foot_m=5.0), id="lorry"),
+        pytest.param(scatter((0.4, 0.3, 1.7), 6, foot_m=5.0), id="person"),
+        pytest.param(scatter((0.2, 0.2, 6.0), 2, foot_m=5.0), id="two points"),
+        pytest.param(scatter((0.2, 0.2, 6.0), 6, foot_m=5.0, east_m=1.0), id="along the rays"),
+    ],
+)
+def test_what_may_float_keeps_its_height_as_its_doubt(thing):
+    is_on_pole, off_ground_m = judge_beside_one_strip(thing)
+    assert not is_on_pole.any()
+    assert off_ground_m == pytest.approx(thing[:, 2], abs=0.1)
+
+
+def test_a_pole_does_not_vouch_for_the_roof_that_floats_through_it():
+    roof = lay_out(19.0, 21.5, 1.0, 9.0, lambda x, _: 6.0 + 0.0 * x)
+    is_on_pole, off_ground_m = judge_beside_one_strip(np.vstack([roof, scatter((0.5, 0.5, 12.0), 9, foot_m=2.0)]))
+    assert is_on_pole[-5:].all()
+    assert off_ground_m[: len(roof)] == pytest.approx(6.0, abs=0.1)
 
 
 def read_blank(_):

@@ -139,7 +139,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        36,
+        37,
         FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features", "further_depths"),

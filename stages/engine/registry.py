@@ -244,6 +244,7 @@ _STAGES = (
         partial(_call, "sensitivity", "run"),
         reads_settings=_DEPTH_SETTINGS,
         reads_facts=("pair", "score"),
+        optional_inputs=("scores",),
     ),
     Stage(
         "report",

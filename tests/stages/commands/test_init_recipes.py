@@ -8,7 +8,8 @@ import pytest
 
 from epitransfer import open_run
 from epitransfer.stages.commands.recipes import fill_recipe, read_workflows_file
-from epitransfer.stages.engine.workflow import resolve_workflow
+from epitransfer.stages.engine.run_folder import RunFolder
+from epitransfer.stages.engine.workflow import check_sections, resolve_workflow, select_stages
 from tests.support.flights import epitransfer, tree
 from tests.support.real_data import PROJECT
 
@@ -31,7 +32,9 @@ def read_workflow(folder):
 def test_a_recipe_names_the_inputs_of_the_folder_and_nothing_of_its_sample(name, inputs, tmp_path):
     text = fill_recipe(read_workflows_file(f"{name}.toml"), inputs).text
     (tmp_path / "flight.toml").write_text(text, "utf-8")
-    assert ("score" in resolve_workflow(tmp_path / "flight.toml").sections) == ("lidar" in inputs)
+    configuration = resolve_workflow(tmp_path / "flight.toml")
+    assert ("score" in configuration.sections) == ("lidar" in inputs)
+    check_sections(RunFolder(tmp_path / "run"), configuration, select_stages(configuration, None, None))
     workflow = read_workflow(tmp_path)
     of_ingest = {
         key: paths if paths[1:] else paths[0] for key, paths in inputs.items() if key in ("photos", "bags", "logs")

@@ -12,8 +12,8 @@ SCORES = TableSchema(
         text("method", "The method, as in `depths`; a network; or `dense` for the depth maps."),
         text(
             "basis",
-            "delivered: the map as it is. registered: without its shift against the reference. control: without its "
-            "shift at the control points.",
+            "delivered: the map as it is. registered: its depths, from cameras that are fitted to the reference. "
+            "control: without its shift at the control points.",
         ),
         count("n", "Number of pixels."),
         float64("kept_share", "1", "Their share of the pixels that have a reference.", nullable=True),
@@ -38,7 +38,7 @@ COMMON_SCORES = replace(
 PIXELS = TableSchema(
     "pixels",
     3,
-    "Estimated and reference depths of the same pixels.",
+    "Estimated and reference depths of the same pixels; scores/registered_pixels.parquet has the basis `registered`.",
     (
         text("pair_id", "The pair in `pairs`."),
         text("frame_id", "The ref frame."),

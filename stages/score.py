@@ -8,7 +8,15 @@ from typing import Any
 import numpy as np
 
 from epitransfer.pipeline.core.errors import EmptyResultError, run_checks
-from epitransfer.pipeline.core.facts import NO_GROUND, DepthFacts, IngestFacts, RefineFacts, ScoreFacts, require
+from epitransfer.pipeline.core.facts import (
+    NO_GROUND,
+    DepthFacts,
+    IngestFacts,
+    RefineFacts,
+    RunFacts,
+    ScoreFacts,
+    require,
+)
 from epitransfer.pipeline.core.files.layout import DENSE_DEPTH, DENSE_POINTS
 from epitransfer.pipeline.core.files.tables import write_table
 from epitransfer.pipeline.core.geodesy.map_datum import MapDatum
@@ -17,9 +25,18 @@ from epitransfer.pipeline.inputs.control_points import load_surveyed_points, wit
 from epitransfer.pipeline.inputs.readers.files import DEPTH_IMAGE_SUFFIXES, find_files
 from epitransfer.pipeline.inputs.readers.flight_log import MM_PER_M
 from epitransfer.pipeline.match.networks.weights import find_matcher_weights
+from epitransfer.pipeline.quality.findings import has_known_focal_length
 from epitransfer.pipeline.quality.references import SWEEPS
 from epitransfer.pipeline.quality.registration_words import describe_open_ground
-from epitransfer.pipeline.quality.score_bases import METRICS_FILE, Basis, read_common_scores, read_scores, split_bases
+from epitransfer.pipeline.quality.score_bases import (
+    METRICS_FILE,
+    Basis,
+    choose_leading_basis,
+    read_common_scores,
+    read_scores,
+    split_bases,
+    split_dense_bases,
+)
 from epitransfer.pipeline.refine.control.checkpoints import ReferenceShift
 from epitransfer.pipeline.score.baseline_models import BaselineOptions
 from epitransfer.pipeline.score.class_scores import summarize_classes
@@ -36,6 +53,7 @@ from epitransfer.pipeline.score.reference import (
     is_local,
 )
 from epitransfer.pipeline.score.reference_error import ReferenceAccuracy, measure_accuracy
+from epitransfer.pipeline.score.registered_cameras import FocalError
 from epitransfer.pipeline.score.scoring import ScoringJob, summarize_scores, to_json
 from epitransfer.pipeline.score.settings import ScoreConfig
 from epitransfer.pipeline.score.step import DeliveredMap, DenseResults, MapScore, ScoreInputs, score_map
@@ -98,12 +116,19 @@ def _load(config: ScoreConfig, context: Context) -> ScoreInputs:
         tiles=tiles,
         account=account,
         shared_depth_sigma=context.facts_of(DepthFacts).scale_sigma,
+        focal=_load_focal_error(context),
         at_control=at_control,
         unshifted_checkpoints=checkpoints,
         dense=_load_dense(context),
         tied_kind=find_tied_kind(context, tiles),
         rough_conversion=load_rough_conversion(context, tiles),
     )
+
+
+def _load_focal_error(context: Context) -> FocalError:
+    refined = context.facts_of(RefineFacts)
+    percent = max((focal.sigma for focal in refined.focal_lengths), default=0.0)
+    return FocalError(percent / 100.0, has_known_focal_length(RunFacts(refine=refined)))
 
 
 def _load_views(context: Context) -> list[FrameView]:
@@ -204,10 +229,12 @@ def _summarise(score: MapScore) -> str:
     if not score.facts.matches_with_reference:
         problem = require(score.facts.registration).problem or NO_GROUND
         return f"nothing is scored: {problem}{_describe_kind(score.facts)}"
-    summary = summarize_scores(_without_shift(metrics)) + _describe_basis(metrics, score.facts)
-    if "dense" in metrics:
-        summary += f"; depth maps: {summarize_scores(_without_shift(metrics['dense']))}"
-    summary += summarize_classes(_without_shift(metrics.get("dense", metrics))["by_class"])
+    basis = choose_leading_basis(metrics)
+    summary = summarize_scores(split_bases(metrics)[basis]) + _describe_basis(metrics, basis, score.facts)
+    if dense := split_dense_bases(metrics):
+        summary += f"; depth maps: {summarize_scores(dense[basis])}"
+    finest = metrics.get("dense", metrics)
+    summary += summarize_classes((finest["registered"] or finest)["by_class"])
     coverage = summarize_coverage(metrics["coverage"])
     return f"{summary}; {coverage}{_describe_kind(score.facts)}{_describe_reference(score.job)}"
 
@@ -218,21 +245,16 @@ def _describe_kind(facts: ScoreFacts) -> str:
     return ": ".join(filter(None, ("; the reference is terrain", describe_open_ground(require(facts.registration)))))
 
 
-def _without_shift(metrics: Mapping[str, Any]) -> dict[str, Any]:
-    """The errors after the registration, if there is one."""
-    return {**metrics, **(metrics["registered"] or {})}
-
-
-def _describe_basis(metrics: Mapping[str, Any], facts: ScoreFacts) -> str:
-    """Of which map the AbsRel is; then that of the delivered one, if this has heights to compare."""
-    if not (metrics["registered"] or metrics.get("without_control") or facts.height_removed_m):
+def _describe_basis(metrics: Mapping[str, Any], basis: Basis, facts: ScoreFacts) -> str:
+    """From which cameras the AbsRel is; then that from the delivered ones, if these have heights to compare."""
+    if basis is Basis.DELIVERED and not facts.height_removed_m:
         return ", in the delivered map"
-    text = ", after the map's shift is removed"
+    text = ", after the cameras are placed in the reference"
     if facts.shared_depth_sigma:
-        text += f", which also hides a common error of the depths (predicted: {facts.shared_depth_sigma:.4f})"
+        text += f", which may hide a common error of {facts.shared_depth_sigma:.4f}"
     delivered = split_bases(metrics)[Basis.DELIVERED]["methods"][metrics["calibration"]["method"]]["all"]
     if delivered["n"] and not facts.height_removed_m:
-        text += f"; the delivered map has {delivered['abs_rel']:.4f}"
+        text += f"; with the map's shift it is {delivered['abs_rel']:.4f}"
     return text
 
 

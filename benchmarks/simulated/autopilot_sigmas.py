@@ -2,6 +2,7 @@
 
 The flights cross three layouts, plain GNSS and RTK, one receiver or two in either order, the hot shoe, and three log
 formats. Each draws its source of height, a delay of 0 to 0.2 s, and all errors. A quarter state no lever arm.
+Each map is scored against a survey of its site, and the measured error of its depths is compared with the true one.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ from threadpoolctl import threadpool_limits
 
 from benchmarks.rules.suite import run_command
 from epitransfer.pipeline.inputs.readers.flight_log import HeightSource
+from epitransfer.pipeline.quality.assessment import assess
+from epitransfer.pipeline.score.error_checks import ONE_SIGMA_SHARE
 from epitransfer.stages.engine.run_folder import RunFolder
 from tests.support.scenes.autopilot_flights import FORMATS, LAYOUTS, CopterFlight, Equipment
 
@@ -50,16 +53,21 @@ def _list_cases(seed: int) -> Iterator[_Case]:
 
 def _map_case(out: Path, case: _Case) -> dict[str, object]:
     flight, photos = CopterFlight.fly(case.layout, case.site), out / f"{case.layout}-{case.site}"
+    tile = photos.with_suffix(".laz")
     with FileLock(photos.with_suffix(".lock")):
         if len([*photos.glob("*.JPG")]) < len(flight.exposure_s):
             shutil.rmtree(photos, ignore_errors=True)
             flight.write_photos(photos)
+        if not tile.exists():
+            flight.write_survey(unfinished := tile.with_suffix(".part.laz"))
+            unfinished.rename(tile)
     folder = out / str(case.seed)
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir()
     sources = ["--photos", photos, *case.equipment.write_inputs(flight, folder, case.seed)]
+    sources += ["--lidar", tile, "--set", "score.lidar_height_datum=ellipsoidal"]
     with threadpool_limits(1):
-        code = run_command(["run", *sources, "--out", folder / "run", "--to", "fuse"], folder / "log")
+        code = run_command(["run", *sources, "--out", folder / "run", "--to", "score"], folder / "log")
     row = {"seed": case.seed, "layout": case.layout, **asdict(case.equipment), "exit": code}
     if code:
         return row
@@ -75,7 +83,20 @@ def _map_case(out: Path, case: _Case) -> dict[str, object]:
     row |= {f"{name} {axis}": float(values[k]) for name, values in by_axis.items() for k, axis in enumerate("xyz")}
     scale, scale_sigma = flight.measure_scale(folder / "run")
     verdict = RunFolder(folder / "run").judgement.verdict.value
-    return row | {"scale": scale, "scale sigma": scale_sigma, "verdict": verdict}
+    return (
+        row | {"scale": scale, "scale sigma": scale_sigma, "verdict": verdict} | _compare_depths(flight, folder / "run")
+    )
+
+
+def _compare_depths(flight: CopterFlight, run: Path) -> dict[str, float | None]:
+    """The error that 68 % of the depths stay below: the true one, and that of the score with its sigma."""
+    true = np.quantile(np.abs(flight.list_depth_errors(run)), ONE_SIGMA_SHARE)
+    measured = assess(RunFolder(run).facts).measured.get("depth")
+    return {
+        "true depth": float(true),
+        "depth": measured.value if measured else None,
+        "depth sigma": measured.sigma if measured else None,
+    }
 
 
 def _summarize(name: str, rows: pd.DataFrame) -> str:
@@ -106,8 +127,29 @@ def _print_table(rows: pd.DataFrame) -> None:
     print(f"; with the verdict good {worst[mapped.verdict == 'good'].max():.1f}")
 
 
+def _print_depths(rows: pd.DataFrame) -> None:
+    mapped = rows[rows.exit == 0]
+    headings = ["flights", "number", "measured", "within a quarter", "within its sigma", "either", "within two sigmas"]
+    headings += ["true %", "measured %", "sigma %"]
+    print(f"\n| depths: {' | '.join(headings)} |\n{'|---' * len(headings)}|")
+    print(_summarize_depths("all", mapped))
+    for (has_rtk, layout), some in mapped.groupby(["has_rtk", "layout"]):
+        print(_summarize_depths(f"{'RTK' if has_rtk else 'plain'}, {layout}", some))
+
+
+def _summarize_depths(name: str, rows: pd.DataFrame) -> str:
+    """One row of that table: numbers of flights, and medians."""
+    true, measured, sigma = (rows[key].astype(float) for key in ("true depth", "depth", "depth sigma"))
+    off = (measured - true).abs()
+    is_near = off <= true / 4.0
+    counts = measured.notna(), is_near, off <= sigma, is_near | (off <= sigma), off <= 2.0 * sigma
+    cells = [name, str(len(rows)), *(str(one.sum()) for one in counts)]
+    cells += [f"{100.0 * one.median():.2f}" for one in (true, measured, sigma)]
+    return f"| {' | '.join(cells)} |"
+
+
 def main() -> None:
-    """Prints the table; also writes a row for each flight to OUT/rows.json."""
+    """Prints the tables; also writes a row for each flight to OUT/rows.json."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("out", type=Path, help="a folder; photos that it has already are not rendered again")
     parser.add_argument("--seed", type=int, default=1, help="of sites and errors; the model was developed on 0")
@@ -119,6 +161,7 @@ def main() -> None:
         rows = [*pool.map(partial(_map_case, options.out), [*_list_cases(options.seed)][:: options.every])]
     (options.out / "rows.json").write_text(json.dumps(rows, indent=1), encoding="utf-8")
     _print_table(pd.DataFrame(rows))
+    _print_depths(pd.DataFrame(rows))
 
 
 if __name__ == "__main__":

@@ -221,8 +221,11 @@ def _measure_heights(facts: RunFacts) -> _Figures:
 def _measure_depths(facts: RunFacts) -> _Figures:
     score = facts.score
     measure = partial(ErrorFigure, source=FigureSource.REFERENCE, is_share=True, coverage=score.measured_depths_share)
-    checks = {"depth": score.depth, "relative_depth": score.relative_depth}
-    figures = {name: measure(check.measured) for name, check in checks.items() if check}
+    figures = {}
+    if score.depth:
+        figures["depth"] = measure(score.depth.measured, sigma=score.depth_sigma)
+    if score.relative_depth:
+        figures["relative_depth"] = measure(score.relative_depth.measured)
     if score.depth_scale and has_known_focal_length(facts):
         figures["scale"] = measure(abs(score.depth_scale.value), sigma=score.depth_scale.sigma)
     return figures

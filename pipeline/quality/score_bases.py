@@ -14,6 +14,8 @@ from epitransfer.pipeline.core.errors import InputError
 from epitransfer.schemas import COMMON_SCORES, SCORES, SENSITIVITY
 
 METRICS_FILE = "metrics.json"
+PIXELS_FILE = "pixels.parquet"
+REGISTERED_PIXELS_FILE = "registered_pixels.parquet"
 SENSITIVITY_FILE = "sensitivity.json"
 Metrics = Mapping[str, Any]
 
@@ -30,7 +32,7 @@ class Basis(StrEnum):
         """As a reader needs it."""
         return {
             Basis.DELIVERED: "the map as delivered",
-            Basis.REGISTERED: "the registered map, without its shift against the reference",
+            Basis.REGISTERED: "the delivered depths, seen from cameras that are registered to the reference",
             Basis.CONTROL: "the map without its shift at the control points",
         }[self]
 
@@ -45,22 +47,38 @@ def find_own_basis(metrics: Metrics) -> Basis:
 def split_bases(metrics: Metrics) -> dict[Basis, Metrics]:
     """The part of each basis that the score has, in the order of `Basis`."""
     parts = {Basis.DELIVERED: metrics.get("without_control"), Basis.REGISTERED: metrics.get("registered")}
-    parts[find_own_basis(metrics)] = metrics
+    # With `score.find_shift`, the top keys lack only the shift, which hides an error of the scale.
+    own = find_own_basis(metrics)
+    parts[own] = parts.get(own) or metrics
     return {basis: part for basis in Basis if (part := parts.get(basis))}
 
 
+def split_dense_bases(metrics: Metrics) -> dict[Basis, Metrics]:
+    """The same of the depth maps, which have the cameras of the sparse depths; empty without any."""
+    dense = metrics.get("dense")
+    return split_bases({**dense, "control_points": metrics.get("control_points")}) if dense else {}
+
+
 def choose_leading_basis(metrics: Metrics) -> Basis:
-    """The one that shows the quality of the depths best: without the map's shift, if that is known."""
+    """The one that shows the errors of the depths best, since it knows best where the cameras were."""
+    if (metrics.get("along_rays") or {}).get("depth_basis") == Basis.DELIVERED:
+        return Basis.DELIVERED
     bases = split_bases(metrics)
     return Basis.REGISTERED if Basis.REGISTERED in bases else list(bases)[-1]
 
 
+def find_leading_pixels(folder: Path) -> Path:
+    """The table `pixels` in the folder `scores` that shows the errors of the depths best."""
+    registered = folder / REGISTERED_PIXELS_FILE
+    # A score without a registration has no such file, and neither has one of an earlier version.
+    if registered.exists() and choose_leading_basis(_read_result(folder / METRICS_FILE, "score")) is Basis.REGISTERED:
+        return registered
+    return folder / PIXELS_FILE
+
+
 def tabulate_scores(metrics: Metrics) -> pa.Table:
     """The table `scores`, the published method first."""
-    parts = list(split_bases(metrics).items())
-    if dense := metrics.get("dense"):
-        # The depth maps have the same shift as the sparse depths.
-        parts += split_bases({**dense, "control_points": metrics.get("control_points")}).items()
+    parts = [*split_bases(metrics).items(), *split_dense_bases(metrics).items()]
     rows = [
         {"method": method, "basis": str(basis), "kept_share": entry["kept_share"], **entry["all"]}
         for basis, part in parts

@@ -48,7 +48,6 @@ from epitransfer.pipeline.score.map_errors import (
     measure_reach,
 )
 from epitransfer.pipeline.score.reference import FrameView, LidarReference
-from epitransfer.pipeline.score.scoring import MapShift
 
 MOST_POINTS = 12_000
 """More points do not register a map any better: their neighbours have the same errors."""
@@ -70,15 +69,6 @@ class RegisteredMap:
     ground: OpenGround | None = None  # if only that can be scored
     covered_share: float | None = None  # see `ScoreFacts`
     false_ground: tuple[int, ...] = ()  # see `list_false_ground`
-
-    def find_own_shift(self, removed_m: float) -> MapShift | None:
-        """The shift of the map against tiles that were raised by so much."""
-        if self.fit is None:
-            return None
-        # Along what the tiles do not show, the fit has hardly moved the map.
-        is_placed = bool(self.errors.east_m and self.errors.north_m)
-        shift_m = self.fit.shift_m - (0.0, 0.0, removed_m)
-        return MapShift(shift_m, self.fit.shift_covariance, is_placed)
 
     def find_shift(self) -> ReferenceShift:
         """The shift of the tiles to the map, for `score.find_shift`."""

@@ -7,20 +7,26 @@ from typing import NamedTuple
 
 import numpy as np
 from scipy.spatial import cKDTree
+from scipy.special import ndtri
 
 from epitransfer.pipeline.core.facts import ErrorCheck, Estimate, ScoreFacts
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.planes import measure_noise
 from epitransfer.pipeline.core.geometry.robust_fit import fit_most, geman_mcclure
 from epitransfer.pipeline.quality.references import RigMounting
+from epitransfer.pipeline.quality.score_bases import Basis
 from epitransfer.pipeline.refine.control.limits import OUTLIER_SIGMAS
 from epitransfer.pipeline.refine.control.registration import Registration
-from epitransfer.pipeline.score.error_checks import FEWEST_ERRORS, check_errors
+from epitransfer.pipeline.score.error_checks import FEWEST_ERRORS, ONE_SIGMA_SHARE, check_errors
+from epitransfer.pipeline.score.registered_cameras import SIGNIFICANT_SIGMAS
 
 # An independent error of half the size adds about a tenth to a sigma.
 _NEGLIGIBLE = 0.5
 _SMOOTH_SHARE = 0.001  # of the depth, about a pixel; a photo shows no smaller roughness
 _ROUNDS = 10
+# Equally likely values of an error of one sigma.
+_NORMAL_ERRORS = ndtri((np.arange(40) + 0.5) / 40.0)
+_MOST_ERRORS = 5000  # of so many, a quantile is accurate to 1 %
 
 
 class RayErrors(NamedTuple):
@@ -83,15 +89,44 @@ def measure_on_rig(rays: RayErrors, mounting: RigMounting) -> ScoreFacts:
     )
 
 
-def measure_from_above(delivered: RayErrors | None, registered: RayErrors) -> ScoreFacts:
-    """Against an aerial survey; `delivered` is None if its heights were moved.
+class DepthView(NamedTuple):
+    """The errors of the depths from one place of the cameras."""
 
-    A survey cannot tell a camera that is too low from depths that are too long. So it shows the whole error of the
-    depths only if the places of the cameras are known much better.
+    rays: RayErrors
+    common_sigma: float  # by which the uncertainty of that place changes all depths alike, as a share
+
+    @property
+    def common(self) -> float:
+        """The error that all depths share."""
+        return float(np.median(self.rays.error))
+
+    def measure(self, basis: Basis) -> ScoreFacts:
+        """The error that 68 % of the depths stay below, with its sigma."""
+        if (check := self.rays.check()) is None:
+            return ScoreFacts()
+        # Near zero, that size is far from linear in a common error.
+        errors = self.rays.error[:: 1 + len(self.rays.error) // _MOST_ERRORS]
+        rivals = np.quantile(np.abs(errors + self.common_sigma * _NORMAL_ERRORS[:, None]), ONE_SIGMA_SHARE, axis=1)
+        of_place = np.sqrt(np.mean((rivals - check.measured) ** 2))
+        # The noise of the reference is in the figure, and the depths may be better by all of it.
+        noise = np.median(self.rays.reference_sigma)
+        of_noise = check.measured - np.sqrt(max(check.measured**2 - noise**2, 0.0))
+        return ScoreFacts(depth=check, depth_sigma=float(np.hypot(of_place, of_noise)), depth_basis=basis.value)
+
+
+def measure_whole_error(by_fit: DepthView, by_log: DepthView | None, *, has_scale: bool, has_lens: bool) -> ScoreFacts:
+    """From the registered cameras, unless the logged ones are known much better; no figure if neither shows it.
+
+    The registered ones show it if the survey gives the scale, and the focal length is known.
     """
-    predicted = np.hypot(registered.sigma, registered.pose_sigma)
-    facts = ScoreFacts(relative_depth=check_errors(registered.error, predicted, registered.reference_sigma))
-    if delivered is None or not len(delivered.error):
-        return facts
-    are_cameras_known = np.median(delivered.pose_sigma) < _NEGLIGIBLE * np.median(delivered.sigma)
-    return facts | ScoreFacts(depth=delivered.check()) if are_cameras_known else facts
+    if by_log:
+        gap = abs(by_log.common - by_fit.common)
+        rival_sigma = min(by_fit.common_sigma, np.nanmedian(by_log.rays.sigma))
+        if gap > OUTLIER_SIGMAS * np.hypot(by_log.common_sigma, by_fit.common_sigma):
+            # The heights or the focal length are wrong, and a survey from above cannot tell which.
+            by_fit = by_fit._replace(common_sigma=gap)
+        elif by_log.common_sigma < _NEGLIGIBLE * rival_sigma:
+            return by_log.measure(Basis.DELIVERED)
+    facts = ScoreFacts(shared_depth_sigma=by_fit.common_sigma)
+    is_significant = abs(by_fit.common) > SIGNIFICANT_SIGMAS * by_fit.common_sigma
+    return facts | by_fit.measure(Basis.REGISTERED) if has_scale and (has_lens or is_significant) else facts

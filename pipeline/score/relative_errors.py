@@ -30,14 +30,22 @@ class PredictedParts:
             return None
         return cls(datum, cloud.p_in_enu_m, cloud.sigma_shape_m, cloud.sigma_local_m)
 
+    @property
+    def scale_sigma(self) -> float:
+        """Of the whole map, as a share."""
+        return float(np.sqrt(self.datum.covariance[SCALE, SCALE]))
+
     def without_shift(self, centre: Floats, covariance: Floats) -> PredictedParts:
         """After the shift at a place (3,) was measured with a covariance (k, k), on the last k axes, and removed."""
+        return self.without(centre, np.arange(3 - len(covariance), 3), covariance)
+
+    def without(self, centre: Floats, parameters: Ints, covariance: Floats) -> PredictedParts:
+        """The same for any parameters (k,) of the similarity about that place."""
         change = np.eye(len(self.datum.covariance))
         change[:3] = similarity_jacobian((centre - self.datum.centre)[None])[0]
-        removed = slice(3 - len(covariance), 3)
-        change[removed] = 0.0
+        change[parameters] = 0.0
         remaining = change @ self.datum.covariance @ change.T
-        remaining[removed, removed] = covariance
+        remaining[np.ix_(parameters, parameters)] = covariance
         return replace(self, datum=DatumCovariance(centre, remaining))
 
     def on_rig(self, camera: Floats, mounting: Floats) -> PredictedParts:

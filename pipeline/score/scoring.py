@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -12,13 +13,14 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
-from scipy.linalg import block_diag
 
 from epitransfer.pipeline.core.files.tables import open_writer
 from epitransfer.pipeline.core.flight import ImageFile
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints, Singles
+from epitransfer.pipeline.core.geometry.datum import SCALE
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.inputs.images.recent_photos import RecentPhotos
+from epitransfer.pipeline.quality.score_bases import PIXELS_FILE, REGISTERED_PIXELS_FILE
 from epitransfer.pipeline.refine.control.checkpoints import ReferenceShift
 from epitransfer.pipeline.refine.control.open_ground import OpenGround
 from epitransfer.pipeline.refine.control.reference_surface import is_held_out
@@ -50,6 +52,7 @@ from epitransfer.pipeline.score.reference import (
     NearbyReturns,
 )
 from epitransfer.pipeline.score.reference_error import ReferenceAccuracy
+from epitransfer.pipeline.score.registered_cameras import CameraPlacement, replace_position_error
 from epitransfer.pipeline.score.relative_errors import PredictedParts
 from epitransfer.schemas import PIXELS
 
@@ -220,36 +223,11 @@ def _binned_metrics(edges: tuple[float, ...], sums: Floats) -> list[dict[str, An
 
 
 @dataclass(frozen=True, slots=True)
-class MapShift:
-    """The map minus the reference, by the registration."""
-
-    shift_m: Floats  # (3,) ENU
-    covariance: Floats  # (3, 3)
-    is_placed: bool  # whether it is determined in the plan; otherwise the poses keep their horizontal errors
-
-    @property
-    def removed_covariance(self) -> Floats:
-        """(3, 3), or (1, 1) of the height if only that is determined."""
-        return self.covariance if self.is_placed else self.covariance[2:, 2:]
-
-    def undo(self, view: FrameView) -> FrameView:
-        """The frame without this shift."""
-        moved = replace(view, pose=replace(view.pose, centre=view.pose.centre - self.shift_m))
-        return _replace_position_error(moved, self.removed_covariance)
-
-
-def _replace_position_error(view: FrameView, covariance: Floats) -> FrameView:
-    """The frame with this covariance (k, k) of the last k axes of its position."""
-    kept = len(view.covariance) - len(covariance)
-    return replace(view, covariance=block_diag(view.covariance[:kept, :kept], covariance))
-
-
-@dataclass(frozen=True, slots=True)
 class _RemovedShift:
     """What a score has taken out of its errors."""
 
     parts: PredictedParts | None  # the prediction without it; None without points
-    moved_m: Floats  # (3,) by which the frames were moved back
+    scale_sigma: float = 0.0  # predicted, of a scale that has left the poses and stays in the depths
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,7 +244,7 @@ class ScoringJob:
     accuracy: ReferenceAccuracy = field(default_factory=ReferenceAccuracy)
     held_out_block_m: float | None = None  # if a reference has tied the map: only its unused blocks are scored
     height_sigma_m: float | None = None  # of the height of the reference, if it was moved to that of the map
-    registered: MapShift | None = None
+    registered: CameraPlacement | None = None
     parts: PredictedParts | None = None
     middle_m: Floats | None = None  # (3,) where the registration gives the shift; by default the centre of the datum
     cameras_m: Floats | None = None  # (3,) the middle of all frames
@@ -298,7 +276,7 @@ def _score_near(job: ScoringJob, views: Sequence[FrameView], near: NearbyReturns
     without_height = None
     if job.height_sigma_m is not None:
         of_height = np.array([[job.height_sigma_m**2]])
-        views = [_replace_position_error(view, of_height) for view in views]
+        views = [replace_position_error(view, of_height) for view in views]
         without_height = _remove_shift(job, of_height, job.middle_m)
     points = job.cloud.near_frames(views) if job.cloud else None
     shard = _FrameShard(job, job.samples.for_frames(views), points, _depth_maps(job, views))
@@ -307,7 +285,7 @@ def _score_near(job: ScoringJob, views: Sequence[FrameView], near: NearbyReturns
         return shard.score(near, views, without_height, job.registered)
     delivered = shard.score(near, views, without_height, job.registered, has_table=False)
     # The shift removes the position error that all frames share, which is by far the larger part.
-    shifted = [_replace_position_error(view, job.shift.covariance) for view in views]
+    shifted = [replace_position_error(view, job.shift.covariance) for view in views]
     # Control points are fitted to the rays of the photos. That places the cameras, and leaves the scale of the map.
     middle_m = job.cameras_m if len(job.shift.control_m) else job.middle_m
     removed = _remove_shift(job, job.shift.covariance, middle_m)
@@ -328,7 +306,7 @@ class _FrameShard:
         near: NearbyReturns | DepthImages,
         views: Sequence[FrameView],
         removed: _RemovedShift | None,
-        registered: MapShift | None = None,
+        registered: CameraPlacement | None = None,
         *,
         has_table: bool = True,
     ) -> list[Scores]:
@@ -336,7 +314,7 @@ class _FrameShard:
         job = self.job
         seen = [near.seen_by(view) for view in views]
         mine = [self.samples.for_frame(view, reference) for view, reference in zip(views, seen, strict=True)]
-        out = self._score_depths(views, seen, mine, removed, has_table=has_table)
+        out = self._score_depths(views, views, seen, mine, removed, has_table=has_table)
         if not (job.cloud and self.points and isinstance(near, NearbyReturns)):
             return [out]
         parts = removed.parts if removed else None
@@ -353,32 +331,33 @@ class _FrameShard:
         out.by_class.extend(filter(None, [sample_class_errors(own, near)]))
         if registered is None:
             return [out]
-        # The map moves, so that the returns keep their indexes.
-        moved = [replace(one, frame=registered.undo(one.frame)) for one in returns]
-        removed = replace(_remove_shift(job, registered.removed_covariance, job.middle_m), moved_m=registered.shift_m)
-        without = self._score_depths([one.frame for one in moved], moved, mine, removed, has_table=False)
+        # The cameras move, so that the returns keep their indexes.
+        placed = [registered.place(view) for view in views]
+        moved = [replace(one, frame=view) for one, view in zip(returns, placed, strict=True)]
+        without = self._score_depths(views, placed, moved, mine, _remove_similarity(job, registered), has_table=True)
         own = replace(own, p_in_enu_m=own.p_in_enu_m - registered.shift_m)
         without.by_class.extend(filter(None, [sample_class_errors(own, near)]))
         return [out, without]
 
     def _score_depths(
         self,
-        views: Sequence[FrameView],
+        delivered: Sequence[FrameView],
+        placed: Sequence[FrameView],
         seen: Sequence[FrameReference],
         mine: Sequence[DepthSamples],
         removed: _RemovedShift | None,
         *,
         has_table: bool,
     ) -> Scores:
+        """The frames see the reference from where they are `placed`; their points lie where they are `delivered`."""
         frames = []
         tables = []
-        for view, reference, own, depth_maps in zip(views, seen, mine, self.maps, strict=True):
-            is_judged = _find_judged(self.job, view, own, removed)
-            scored = _scored_pixels(self.job, view, reference, own, depth_maps, is_judged)
+        for view, in_reference, reference, own, maps in zip(delivered, placed, seen, mine, self.maps, strict=True):
+            scored = _scored_pixels(self.job, in_reference, reference, own, maps, _find_judged(self.job, view, own))
             if removed:
                 scored = _reduce_sigmas(scored, view, removed)
             frame = FrameScore.of(view.frame_id, scored, self.job.max_range_m, len(own.pixels), len(reference.depth_m))
-            frames.append(replace(frame, rays=_sample_rays(scored, view, removed)))
+            frames.append(replace(frame, rays=_sample_rays(scored, view)))
             if has_table:
                 tables.append(_table(scored))
         return Scores(frames, [], [], pa.concat_tables(tables) if has_table else None)
@@ -386,9 +365,20 @@ class _FrameShard:
 
 def _remove_shift(job: ScoringJob, covariance: Floats, middle_m: Floats | None) -> _RemovedShift:
     if job.parts is None:
-        return _RemovedShift(None, np.zeros(3))
+        return _RemovedShift(None)
     centre = job.parts.datum.centre if middle_m is None else middle_m
-    return _RemovedShift(job.parts.without_shift(centre, covariance), np.zeros(3))
+    return _RemovedShift(job.parts.without_shift(centre, covariance))
+
+
+def _remove_similarity(job: ScoringJob, placement: CameraPlacement) -> _RemovedShift:
+    if job.parts is None:
+        return _RemovedShift(None)
+    measured = np.flatnonzero(placement.is_measured)
+    parts = job.parts.without(placement.middle_m, measured, placement.covariance[np.ix_(measured, measured)])
+    if not placement.is_measured[SCALE]:
+        return _RemovedShift(parts)
+    # The error of the measured scale moves the cameras, and so acts like one of all depths.
+    return _RemovedShift(parts, math.hypot(job.parts.scale_sigma, math.sqrt(placement.covariance[SCALE, SCALE])))
 
 
 def _reduce_sigmas(scored: ScoredPixels, view: FrameView, removed: _RemovedShift) -> ScoredPixels:
@@ -396,21 +386,22 @@ def _reduce_sigmas(scored: ScoredPixels, view: FrameView, removed: _RemovedShift
     samples = scored.samples
     if removed.parts is None:
         return replace(scored, samples=replace(samples, sigma_m=samples.own_sigma_m))
-    places = view.pose.centre + removed.moved_m + scored.reference.depth_m[:, None] * scored.rays_in_enu
+    places = view.pose.centre + scored.reference.depth_m[:, None] * scored.rays_in_enu
     normals = scored.reference.planes(view.camera, samples.pixels) @ view.pose.rotation.T
     shape_m, datum_m = removed.parts.predict_depths(places, scored.rays_in_enu, normals, samples.pixel_sigma_m.T)
-    sigma_m = np.where(np.isfinite(samples.sigma_m), shape_m.T, np.nan)
-    return replace(scored, samples=replace(samples, sigma_m=sigma_m), pose_sigma_m=datum_m)
+    own_sigma_m = np.where(np.isfinite(samples.sigma_m), shape_m.T, np.nan)
+    sigma_m = np.hypot(own_sigma_m, removed.scale_sigma * samples.depth_m)
+    return replace(scored, samples=replace(samples, sigma_m=sigma_m, own_sigma_m=own_sigma_m), pose_sigma_m=datum_m)
 
 
-def _sample_rays(scored: ScoredPixels, view: FrameView, removed: _RemovedShift | None) -> RayErrors:
+def _sample_rays(scored: ScoredPixels, view: FrameView) -> RayErrors:
     rows = np.flatnonzero(scored.samples.kept[:, 0])
     rows = rows[:: 1 + len(rows) // _HEIGHTS_PER_FRAME]
     samples = scored.samples.select(rows)
     true_m = scored.reference.depth_m[rows]
     planes = scored.reference.select(rows).planes(view.camera, samples.pixels)
-    in_cam = true_m[:, None] * view.camera.rays(samples.pixels)
-    centre = view.pose.centre + (removed.moved_m if removed else 0.0)
+    rays = view.camera.rays(samples.pixels)
+    in_cam = true_m[:, None] * rays
     # On a smooth surface, the plane averages the noise of its returns.
     of_plane_m = scored.reference.spread_m / np.sqrt(NEIGHBOURS)
     return RayErrors(
@@ -421,7 +412,7 @@ def _sample_rays(scored: ScoredPixels, view: FrameView, removed: _RemovedShift |
         reference_sigma=np.hypot(of_plane_m, scored.own_sigma_m)[rows] / true_m,
         roughness=scored.reference.spread_m[rows] / (true_m**2 * np.linalg.norm(planes, axis=1)),
         by_mounting=np.hstack([np.cross(in_cam, planes), planes]),
-        place=centre + samples.depth_m[:, :1] * scored.rays_in_enu[rows],
+        place=view.pose.centre + (samples.depth_m[:, :1] * rays) @ view.pose.rotation.T,
         by_height=planes @ view.pose.rotation[2],
     )
 
@@ -434,13 +425,12 @@ def _depth_maps(job: ScoringJob, views: Sequence[FrameView]) -> list[dict[str, S
     return [predict_depth_maps(job.baselines, job.images[view.frame_id]) for view in views]
 
 
-def _find_judged(job: ScoringJob, view: FrameView, mine: DepthSamples, removed: _RemovedShift | None) -> Bools:
+def _find_judged(job: ScoringJob, view: FrameView, mine: DepthSamples) -> Bools:
     """(n,) the pixels that the kind of the reference can judge. The first method with a depth gives their place."""
     if job.ground is None:
         return np.ones(len(mine.pixels), np.bool_)
     depth_m = np.take_along_axis(mine.depth_m, np.isfinite(mine.depth_m).argmax(axis=1)[:, None], axis=1)
-    centre = view.pose.centre + (removed.moved_m if removed else 0.0)
-    return job.ground.contains(centre + (depth_m * view.camera.rays(mine.pixels)) @ view.pose.rotation.T)
+    return job.ground.contains(view.pose.centre + (depth_m * view.camera.rays(mine.pixels)) @ view.pose.rotation.T)
 
 
 def _scored_pixels(
@@ -517,10 +507,10 @@ _ENOUGH_SHARDS = 8
 
 
 def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder: Path, shard: int) -> list[Scores]:
-    """Scores the frames of a run, up to `shard` at once, and writes `pixels.parquet`.
+    """Scores the frames of a run, up to `shard` at once, and writes their pixels.
 
     With a shift, the first scores and the pixels are those with it, the second scores those without it.
-    Those of the `registered` map come last.
+    Those of the `registered` map come last, and their pixels have a file of their own.
     """
     found = [Scores([], [], []) for _ in range(1 + bool(job.shift) + bool(job.registered))]
     matcher_device = job.samples.matcher.device if isinstance(job.samples, DenseSampleSource) else "cpu"
@@ -533,10 +523,14 @@ def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder
     n_shards = -(-_ENOUGH_SHARDS // max(len(groups), 1)) if is_aerial else 1
     shards = [(group, rows) for group in groups for rows in _split_group(len(group), n_shards)]
     score = partial(_score_shard, job, RecentPhotos(1))
-    with open_writer(folder / "pixels.parquet", PIXELS.arrow_schema()) as writer:
+    files = {0: PIXELS_FILE, -1: REGISTERED_PIXELS_FILE} if job.registered else {0: PIXELS_FILE}
+    schema = PIXELS.arrow_schema()
+    with ExitStack() as stack:
+        writers = {row: stack.enter_context(open_writer(folder / name, schema)) for row, name in files.items()}
         for parts in context.map(score, shards, shard=1, label="groups of frames", here=here):
-            PIXELS.check(parts[0].pixels)
-            writer.write_table(parts[0].pixels)
+            for row, writer in writers.items():
+                PIXELS.check(parts[row].pixels)
+                writer.write_table(parts[row].pixels)
             for whole, part in zip(found, parts, strict=True):
                 whole.frames.extend(part.frames)
                 whole.cloud.extend(part.cloud)

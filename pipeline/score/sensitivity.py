@@ -27,6 +27,7 @@ from epitransfer.pipeline.core.geometry.poses import (
 from epitransfer.pipeline.core.geometry.rotations import rotation_from_vector
 from epitransfer.pipeline.depth.estimation import NO_DEPTH
 from epitransfer.pipeline.pair.pairing import epipoles
+from epitransfer.pipeline.quality.score_bases import find_leading_pixels
 from epitransfer.pipeline.refine.feature_tracks import PairInliers
 from epitransfer.pipeline.refine.pair.refined_pair import RefinedPair, keep_logged_pose
 from epitransfer.pipeline.refine.pair.relative_pose import refine_pair
@@ -171,7 +172,8 @@ class ReferenceTable:
     @classmethod
     def of(cls, scores: Path, depths: Path, method: str, *, dense: bool = False) -> ReferenceTable:
         """The reference of score, unless it is at `dense` pixels, or else the run's own depths by a method."""
-        own, pixels = pc.field("method") == method, scores / "pixels.parquet"
+        own = pc.field("method") == method
+        pixels = find_leading_pixels(scores)
         if pixels.exists() and not dense:
             return cls(SCORED_REFERENCE, pixels, "pixels", "reference_m", own)
         return cls(RUN_DEPTHS, depths, "depths", "depth_m", own & pc.field("kept"))

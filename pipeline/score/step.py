@@ -32,6 +32,7 @@ from epitransfer.pipeline.score.lidar_store import LidarSurvey
 from epitransfer.pipeline.score.map_errors import add_conversion_error
 from epitransfer.pipeline.score.point_fits import RegisteredMap
 from epitransfer.pipeline.score.reference import DepthImages, FrameView, LidarReference
+from epitransfer.pipeline.score.registered_cameras import FocalError, place_cameras
 from epitransfer.pipeline.score.registration import (
     DeliveredMap,
     join_heights,
@@ -73,6 +74,7 @@ class ScoreInputs:
     tiles: LidarSurvey | None = None  # None for depth images
     account: TileAccount | None = None  # of the files of these tiles; None for the sweeps of a bag
     shared_depth_sigma: float | None = None  # predicted, of the scale of all depths
+    focal: FocalError = field(default_factory=FocalError)
     # The entries of metrics.json for surveyed points: with the shift of `job`, and without it
     at_control: Mapping[str, Any] = field(default_factory=dict)
     unshifted_checkpoints: Mapping[str, Any] | None = None
@@ -148,11 +150,12 @@ def _align_job(
     """The job with what the registration takes out of the errors, and with the means to take it out of the sigmas."""
     # Without a fit, the sigma of the height is the scatter of the very errors that are tested.
     height_sigma_m = require(registered.above_m).sigma if registered.fit else 0.0
+    parts = load_predicted_parts(job.cloud, views)
     return replace(
         job,
         height_sigma_m=height_sigma_m if heights.height_removed_m else None,
-        registered=registered.find_own_shift(heights.height_removed_m),
-        parts=load_predicted_parts(job.cloud, views),
+        registered=place_cameras(registered, heights.height_removed_m, parts),
+        parts=parts,
         middle_m=registered.fit.middle_m if registered.fit else None,
         cameras_m=np.mean([view.pose.centre for view in views], axis=0),
         shared_depth_sigma=heights.shared_depth_sigma or 0.0,
@@ -199,7 +202,8 @@ def _summarise(
 ) -> MapScore:
     job = alignment.job
     frames = comparison.at_control.frames
-    along_rays = measure_depths(comparison, alignment.registered)
+    along_rays = measure_depths(comparison, alignment.registered, inputs.focal)
+    alignment = replace(alignment, facts=alignment.facts | along_rays)
     metrics = _list_metrics(inputs, config, alignment, comparison, along_rays)
     lidar_sigma_m = config.lidar_sigma_m or USUAL_LIDAR_M
     # Without a common zero, the reference may lie out of sight.
@@ -221,9 +225,7 @@ def _summarise(
         by_point = inputs.at_control["control_points"]["by_point"]
         places_m = {point.name: by_point[point.name]["position_m"] for point in errors.points}
         facts |= ScoreFacts(checkpoints=errors, checkpoint_places_m=places_m)
-    return MapScore(
-        metrics=metrics, facts=facts | alignment.facts | along_rays, job=job, share_behind=share_behind(frames)
-    )
+    return MapScore(metrics=metrics, facts=facts | alignment.facts, job=job, share_behind=share_behind(frames))
 
 
 def _list_metrics(
@@ -265,7 +267,7 @@ def _describe_truth(
         "correspondence": config.correspondence,
         "max_range_m": job.reference.max_range_m,
         "height_removed_m": alignment.facts.height_removed_m,
-        "shared_depth_sigma": inputs.shared_depth_sigma,
+        "shared_depth_sigma": alignment.facts.shared_depth_sigma,
         "n_matches": comparison.n_matches,
         "n_with_reference": comparison.n_scored,
         "error": reference_metrics(job.accuracy, comparison.at_control.frames),

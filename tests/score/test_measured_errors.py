@@ -3,6 +3,7 @@
 import json
 
 import numpy as np
+import pandas as pd
 import pytest
 
 from epitransfer.pipeline.core.facts import RunFacts, ScoreFacts
@@ -10,6 +11,7 @@ from epitransfer.pipeline.core.geometry.datum import DatumCovariance
 from epitransfer.pipeline.products.report.accuracy_table import tabulate_accuracy
 from epitransfer.pipeline.quality.assessment import assess
 from epitransfer.pipeline.quality.registration_words import describe_doming
+from epitransfer.pipeline.quality.score_bases import find_leading_pixels, read_scores
 from epitransfer.pipeline.quality.verdict import judge_run
 from epitransfer.pipeline.refine.control.checkpoints import checkpoint_metrics
 from epitransfer.pipeline.refine.control.gcp_solver import GcpError
@@ -110,8 +112,29 @@ def test_sigmas_lack_the_shift_that_the_errors_lack(tmp_path, gap_m, kind):
     assert metrics["registered"]["calibration"]["within_1_sigma"] == pytest.approx(0.68, abs=0.08)
     for scores in aligned:
         assert scores["calibration"]["without_pose"]["within_1_sigma"] == pytest.approx(0.68, abs=0.08)
-    assert assess(facts).depth.source == "prediction"
     assert describe_doming(facts.score.registration) is None
+
+
+@pytest.mark.parametrize(
+    ("planted", "settings"),
+    [
+        pytest.param({"shift_m": (0.5, -0.3), "gap_m": 1.0, "slope": (0.01, 0.0)}, {}, marks=pytest.mark.costly),
+        pytest.param({"gap_m": 50.0, "has_datum": False}, {}, marks=slow),
+        pytest.param({"gap_m": 1.0}, {"find_shift": True}, marks=slow),
+    ],
+)
+def test_the_scale_stays_in_the_registered_depths(tmp_path, planted, settings):
+    facts = NoisyMap(depth_scale=0.02, **planted).score(tmp_path, "tiles", **settings)
+    depth = assess(facts).depth
+    assert (depth.source, depth.value) == ("reference", pytest.approx(0.02, rel=0.25))
+    assert 0.0 < depth.sigma < 0.005
+    assert list_measured(facts)["relative_depth"] == pytest.approx(NOISE_M / HEIGHT_M, rel=0.2)
+    scores = tmp_path / "out/scores"
+    (row,) = (row for row in read_scores(scores).to_pylist() if row["basis"] == "registered")
+    (photo,) = json.loads((scores / "metrics.json").read_text())["registered"]["methods"]["epitransfer"]["per_frame"]
+    pixels = pd.read_parquet(find_leading_pixels(scores))
+    of_pixels = (pixels.depth_m / pixels.reference_m - 1.0).abs().mean()
+    assert [row["abs_rel"], photo["all"]["abs_rel"], of_pixels] == pytest.approx([0.02] * 3, rel=0.25)
 
 
 @pytest.mark.parametrize("axes", [1, 3])

@@ -326,7 +326,7 @@ def test_the_stage_beside_scores(small_run: Path, tmp_path: Path) -> None:
     assert [row["kind"] for row in found["curves"][::24]] == [*UNITS, *UNITS]
     # Without an error the score is the run's own. Of the second take's only pair all pixels are taken; the run's sigmas
     # are those of its refinement, and weight the view a little otherwise.
-    pixels = pq.read_table(run / "scores" / "pixels.parquet").to_pandas()
+    pixels = pq.read_table(run / "scores" / "registered_pixels.parquet").to_pandas()
     for method in METHODS:
         (row,) = (
             row

@@ -29,7 +29,7 @@ from epitransfer.pipeline.core.stage_records import replaced_inputs
 
 _MEASURED_ERRORS = (
     "heights", "within_2_sigma", "registration", "checkpoints", "scored_share", "height_zero", "height_gap_cause",
-    "depth", "relative_depth", "depth_scale", "covered_share",
+    "depth", "depth_sigma", "relative_depth", "depth_scale", "covered_share",
 )  # fmt: skip
 
 

@@ -139,9 +139,11 @@ class ScoreFacts(StageFacts):
     heights: HeightErrors | None = None
     within_2_sigma: float | None = None  # the share of the errors of the depths
     depth: ErrorCheck | None = None  # along the rays, as shares
+    depth_sigma: float | None = None  # of its `measured`; None for a reference on board
+    depth_basis: str | None = None  # the `Basis` that gave it
     relative_depth: ErrorCheck | None = None  # the same without what all depths share
     depth_scale: Estimate | None = None  # the share by which all depths are too long
-    measured_depths_share: float | None = None  # of the matches: those on smooth surfaces, which give these three
+    measured_depths_share: float | None = None  # of the matches: those on smooth surfaces, which give these figures
     registration: MapRegistration | None = None
     checkpoints: CheckpointErrors | None = None  # of the points as delivered
     checkpoint_places_m: dict[str, list[float]] = Field(default_factory=dict)  # as surveyed, ENU
@@ -151,7 +153,7 @@ class ScoreFacts(StageFacts):
     covered_share: float | None = None  # of the map that the tiles span, if they can judge only some of its points
     height_removed_m: float = 0.0  # by which the tiles were raised; only `registration` includes it
     height_zero: Estimate | None = None  # of the map in the tiles, m, if no datum connects their heights
-    shared_depth_sigma: float | None = None  # predicted, of the share by which all depths are off
+    shared_depth_sigma: float | None = None  # of a common error of the depths that placing the cameras may hide
     height_gap_cause: str | None = None  # why they were raised, if one does
     unused_inputs: Sequence[UnusedInputs] = ()  # in the folders of the tiles; in no key of a later stage
 

@@ -38,6 +38,7 @@ from epitransfer.pipeline.products.report.figures import (
     trace,
 )
 from epitransfer.pipeline.products.report.run_data import MapFrame, RunData, rows_by_value, sample_rows
+from epitransfer.pipeline.quality.score_bases import find_leading_pixels
 
 # The mean error of fewer pixels is not reliable.
 LEAST_PIXELS = 30
@@ -234,7 +235,7 @@ class DepthErrors:
 
 def read_depth_errors(run: RunData, ground: MapFrame) -> list[DepthErrors]:
     """The errors of every method, the published one first; empty for a run without scores."""
-    path, flight = run.paths.get("scores", Path()) / "pixels.parquet", run.flight
+    path, flight = find_leading_pixels(run.paths.get("scores", Path())), run.flight
     if not path.exists():
         return []
     kept = pc.field("kept") & pc.field("depth_m").is_valid()

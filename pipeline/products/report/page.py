@@ -55,8 +55,10 @@ from epitransfer.pipeline.products.report.tables import (
 from epitransfer.pipeline.products.report.web_pages import join_scripts
 from epitransfer.pipeline.products.report.web_preview import build_preview
 from epitransfer.pipeline.quality.score_bases import (
+    REGISTERED_PIXELS_FILE,
     Basis,
     choose_leading_basis,
+    find_leading_pixels,
     find_own_basis,
     split_bases,
 )
@@ -193,7 +195,8 @@ def _accuracy_section(run: RunData) -> Section:
         leading = split_bases(metrics)[basis]
         of_sums = [*error_figures.depth_error_figures(leading, untrained), *error_figures.calibration_figures(leading)]
         of_pixels = error_figures.error_map_figures(run)
-        figures += [*_name_basis(of_sums, basis), *_name_basis(of_pixels, find_own_basis(metrics))]
+        figures += _name_basis(of_sums, basis)
+        figures += _name_basis(of_pixels, _find_basis_of_pixels(run))
     return Section(
         "accuracy", "Accuracy", "", tuple(filter(None, tables)), tuple(figures), folded=tuple(filter(None, folded))
     )
@@ -204,7 +207,7 @@ def _paper_section(run: RunData) -> Section:
     lead = "The comparison of the EpiTransfer paper, for this flight."
     of_depths = "Each dot is a kept depth."
     if tables:
-        of_depths += f" Below: the reference, and the errors of {find_own_basis(require(run.metrics)).meaning}."
+        of_depths += f" Below: the reference, and the errors of {_find_basis_of_pixels(run).meaning}."
     else:
         lead += " Its table and the errors need a reference that shows the site: see score.lidar."
     of_masks = "Where each method gives no depth. A white cross marks the epipole, if it lies in the photo."
@@ -215,6 +218,11 @@ def _paper_section(run: RunData) -> Section:
         for number, sheet in enumerate(sheets, 1)
     )
     return Section("paper", "Paper", lead, tuple(tables[:1]), pictures=pictures, folded=tuple(tables[1:]))
+
+
+def _find_basis_of_pixels(run: RunData) -> Basis:
+    is_registered = find_leading_pixels(run.paths["scores"]).name == REGISTERED_PIXELS_FILE
+    return Basis.REGISTERED if is_registered else find_own_basis(require(run.metrics))
 
 
 def _name_basis(figures: Sequence[Figure], basis: Basis) -> list[Figure]:

@@ -31,6 +31,7 @@ from epitransfer.pipeline.products.report.figures import (
 from epitransfer.pipeline.products.report.pair_picture import GAP_PX, add_texts
 from epitransfer.pipeline.products.report.photo_figures import darkened_photo, draw_dots, read_small_photo
 from epitransfer.pipeline.products.report.run_data import RunData, rows_by_value
+from epitransfer.pipeline.quality.score_bases import choose_leading_basis, find_leading_pixels, split_bases
 
 _PANEL_PX = 400  # the longer side
 _LEGEND_PX = 110
@@ -123,7 +124,7 @@ def depth_sheets(run: RunData) -> list[Sheet]:
 
 def select_frames(run: RunData) -> dict[str, str]:
     """The photos with the smallest, the median and the largest AbsRel, each with that reason; or else any three."""
-    methods = run.metrics["methods"] if run.metrics else {}
+    methods = split_bases(run.metrics)[choose_leading_basis(run.metrics)]["methods"] if run.metrics else {}
     per_frame = methods.get(run.published_method, {}).get("per_frame", [])
     errors = {row["frame_id"]: row["all"]["abs_rel"] for row in per_frame if row["all"]["n"]}
     with_depths = {key[0] for counts in run.depth_counts.values() for key in counts if not key[3]}
@@ -139,7 +140,7 @@ def select_frames(run: RunData) -> dict[str, str]:
 def _draw_depths(run: RunData, frame_id: str) -> list[list[Panel]]:
     photo = _Photo.read(run, frame_id)
     scored: dict[str, pa.Table] = {}
-    if "scores" in run.paths and (pixels := run.paths["scores"] / "pixels.parquet").exists():
+    if "scores" in run.paths and (pixels := find_leading_pixels(run.paths["scores"])).exists():
         scored = _read_kept(pixels, "pixels", frame_id, (*_COLUMNS, "reference_m"))
     # Depths of the learned methods are only in the scores.
     depths = scored | _read_kept(run.paths["depths"], "depths", frame_id, _COLUMNS)

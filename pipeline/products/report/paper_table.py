@@ -8,7 +8,7 @@ from typing import Any
 
 from epitransfer.pipeline.products.report.figures import MISSING, format_percent, method_label, sort_methods
 from epitransfer.pipeline.products.report.tables import ReportTable
-from epitransfer.pipeline.quality.score_bases import Metrics, find_own_basis, split_bases
+from epitransfer.pipeline.quality.score_bases import Metrics, choose_leading_basis, split_bases
 
 PAPER_METRICS = {
     "abs_rel": "AbsRel ↓",
@@ -27,7 +27,7 @@ def list_paper_tables(metrics: Metrics, untrained: Collection[str]) -> list[Repo
     """One for each basis of `common_scores`; first that of the figures. Networks with random weights are left out."""
     bases = split_bases(metrics)
     tables = []
-    for basis in sorted(bases, key=lambda basis: basis is not find_own_basis(metrics)):
+    for basis in sorted(bases, key=lambda basis: basis is not choose_leading_basis(metrics)):
         methods = {name: entry for name, entry in bases[basis]["methods"].items() if name not in untrained}
         if any(entry["all"]["n"] for entry in methods.values()):
             table = tabulate_methods(f"The paper's table, {basis}", methods)

@@ -166,7 +166,7 @@ def _list_depth_cards(good: Mapping[str, Any]) -> list[KeyFigure]:
         shift = f" · {basis}: {_WITHOUT_SHIFT}"
     detail = f"RMSE {format_number(errors['rmse'])} m · {format_number(errors['n'])} pixels{shift or ' · as delivered'}"
     if shift and (hidden := truth.get("shared_depth_sigma")):
-        detail += f", and so without the error that all depths share (predicted: {_format_error(hidden)})"
+        detail += f", which may hide a common error of {_format_error(hidden)}"
     if leading is not delivered and not truth.get("height_removed_m"):
         detail += f" · as delivered {_format_error(delivered['methods'][method]['all']['abs_rel'])}"
     cards = [KeyFigure(_format_error(errors["abs_rel"]), "mean relative depth error (AbsRel)", detail)]

@@ -379,7 +379,7 @@ def test_a_camera_s_pyramid_opens_towards_what_it_sees() -> None:
 
 def test_the_best_the_median_and_the_worst_frame_are_shown(run: RunData) -> None:
     assert run.metrics is not None
-    per_frame = run.metrics["methods"]["epitransfer"]["per_frame"]
+    per_frame = run.metrics["registered"]["methods"]["epitransfer"]["per_frame"]
     ranked = sorted((one for one in per_frame if one["all"]["n"]), key=lambda one: float(one["all"]["abs_rel"]))
     chosen = paper_figures.select_frames(run)
     assert list(chosen) == [ranked[place]["frame_id"] for place in (0, len(ranked) // 2, -1)]
@@ -446,7 +446,7 @@ def test_the_legend_of_a_masked_band_counts_the_reasons_of_its_pair(run: RunData
 def _scores_with(run: RunData, folder: Path, depth_of: Any, name: str | None = None) -> Path:
     """The scores with depths made from the reference, of every method or of one that only they have."""
     shutil.copytree(run.paths["scores"], folder)
-    table = pq.read_table(folder / "pixels.parquet")
+    table = pq.read_table(folder / "registered_pixels.parquet")
     changed = table if name is None else table.filter(pc.field("method") == "dlt")
     reference = changed.column("reference_m").to_numpy()
     index = table.schema.get_field_index
@@ -454,7 +454,7 @@ def _scores_with(run: RunData, folder: Path, depth_of: Any, name: str | None = N
     if name is not None:
         names = pa.array([name] * changed.num_rows)
         changed = pa.concat_tables([table, changed.set_column(index("method"), table.schema.field("method"), names)])
-    pq.write_table(changed, folder / "pixels.parquet")
+    pq.write_table(changed, folder / "registered_pixels.parquet")
     return folder
 
 
@@ -495,7 +495,7 @@ def test_errors_are_those_of_the_scores_and_lie_where_the_points_are(run: RunDat
     errors = read_depth_errors(run, map_frame(run))
     assert errors[0].method == "epitransfer"
     for one in errors:
-        scored = run.metrics["methods"][one.method]["all"]
+        scored = run.metrics["registered"]["methods"][one.method]["all"]
         assert len(one.percent) == scored["n"]
         assert np.abs(one.percent).mean() == pytest.approx(100.0 * scored["abs_rel"], rel=1e-6)
         assert np.abs(one.error_m).mean() == pytest.approx(scored["mae"], rel=1e-6)

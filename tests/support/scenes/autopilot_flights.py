@@ -27,8 +27,10 @@ from epitransfer.pipeline.example.example import CLOCK_ERROR_S, camera_yaml
 from epitransfer.pipeline.example.flight import FIRST_EXPOSURE, SimulatedLog, frame_id
 from epitransfer.pipeline.example.photos import save_untagged_photo
 from epitransfer.pipeline.example.renderer import CAMERA, Renderer, Shader, add_sensor_noise, camera_rays
-from epitransfer.pipeline.example.site import ORIGIN, UNDULATION_M, Site, enu_from_flight_axes
+from epitransfer.pipeline.example.site import ORIGIN, UNDULATION_M, Site, enu_from_flight_axes, grid_from_enu
+from epitransfer.pipeline.example.survey import simulate_lidar_survey
 from epitransfer.pipeline.inputs.readers.flight_log import HeightSource
+from tests.support.files.lidar_files import write_tile
 from tests.support.files.simulated_tlog import encode_tlog
 from tests.support.files.simulated_ulog import encode_ulog
 
@@ -119,6 +121,13 @@ class CopterFlight:
             shown = FIRST_EXPOSURE + timedelta(seconds=self.exposure_s[k] + CLOCK_ERROR_S)
             save_untagged_photo(folder / f"{frame_id(k)}.JPG", image, LENS, shown)
 
+    def write_survey(self, file: Path) -> None:
+        """Scans the site into one tile, with ellipsoidal heights."""
+        returns = simulate_lidar_survey(self.site)
+        xyz = grid_from_enu(self.site.frame, returns.p_in_enu_m)
+        xyz[:, 2] += UNDULATION_M
+        write_tile(file, xyz, "EPSG:32617", classification=returns.classification.astype(np.uint8))
+
     def record(self, rng: np.random.Generator, lever_arm_m: Floats) -> SimulatedLog:
         """The true path of the body's origin, and attitudes with the errors of a compass and a filter."""
         origin_m = self.centre_m - ned_from_frd(*self.body_rad.T) @ lever_arm_m @ ENU_FROM_NED.T
@@ -152,6 +161,16 @@ class CopterFlight:
             errors.append(np.hstack([off_m, some[["sigma_x_m", "sigma_y_m", "sigma_z_m"]]]))
         off_m, sigma_m = np.hsplit(np.concatenate(errors), 2)
         return off_m, sigma_m
+
+    def list_depth_errors(self, run: Path) -> Floats:
+        """(n,) errors of the kept depths of a run against those that their pixels show, as shares."""
+        depths = pd.read_parquet(run / "depths").query("kept and method == 'epitransfer'")
+        errors = []
+        for name, some in depths.groupby("frame_id"):
+            rotation, centre_m = (values[int(name[-4:]) - 1] for values in self.poses)
+            rays = LENS.rays(some[["u", "v"]].to_numpy(np.float64)) @ rotation.T
+            errors.append(some.depth_m.to_numpy() / self.site.cast(centre_m, rays).distance - 1.0)
+        return np.concatenate(errors)
 
     def measure_scale(self, run: Path) -> tuple[float, float]:
         """The error of the scale of a run, by its cameras, and the stated sigma; both are shares."""

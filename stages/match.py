@@ -9,7 +9,6 @@ from epitransfer.pipeline.core.errors import EmptyResultError
 from epitransfer.pipeline.core.facts import IngestFacts, PairFacts
 from epitransfer.pipeline.core.progress import pluralize
 from epitransfer.pipeline.match.matcher_factory import choose_matcher_device
-from epitransfer.pipeline.match.networks.weights import find_matcher_weights
 from epitransfer.pipeline.match.settings import MatchConfig
 from epitransfer.pipeline.match.step import MatchedPairs, MatchInputs, match_pairs
 from epitransfer.stages.engine.loading import add_orientation, load_flight, read_overlaps
@@ -57,7 +56,7 @@ def _summarise(matched: MatchedPairs) -> str:
 
 
 def preflight(config: MatchConfig, setting: Callable[[str], Any], facts: Mapping[str, Any]) -> None:
-    """Checks that the weights and the device of the matcher are available."""
+    """Checks that the files and the device of the matcher are available."""
     del setting, facts
-    find_matcher_weights(config.matcher, config.weights)
+    config.source_files()
     choose_matcher_device(config.matcher, config.device)

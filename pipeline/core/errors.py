@@ -108,6 +108,11 @@ class OutOfDateError(UsageError):
     exit_code = 9
 
 
+def invalid_argument(name: str, found: str, expected: str) -> UsageError:
+    """The error for an argument of a public function or class."""
+    return UsageError("E-API-01", f"invalid {name}", found=found, expected=expected)
+
+
 def quote(word: object) -> str:
     """A path or another word of a command in a hint, as the shells of this system need it."""
     if sys.platform == "win32":

@@ -49,6 +49,12 @@ class StageConfig(BaseModel):
         return {}
 
 
+def is_module_field(field: FieldInfo) -> bool:
+    """Whether a configuration key may be "module:function". Like a path, it is stored with its folder."""
+    extra = field.json_schema_extra
+    return isinstance(extra, dict) and bool(extra.get("module"))
+
+
 def is_path_field(field: FieldInfo) -> bool:
     """Whether a configuration key names files outside the run folder."""
     extra = field.json_schema_extra

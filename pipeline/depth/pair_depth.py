@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import astuple, dataclass, replace
-from typing import NamedTuple
+from numbers import Real
 
-import cv2
 import numpy as np
 from numpy.typing import ArrayLike
 
-from epitransfer.pipeline.core.errors import EmptyResultError, UsageError
+from epitransfer.pipeline.core.errors import EmptyResultError, invalid_argument
 from epitransfer.pipeline.core.flight import Flight, FramePair
-from epitransfer.pipeline.core.geometry.arrays import Bools, Bytes, Floats
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Bytes, Floats, Ints
 from epitransfer.pipeline.core.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas
 from epitransfer.pipeline.core.geometry.epipolar import EpipolarTolerance
 from epitransfer.pipeline.core.geometry.matches import Matches, MatchRays, SeenLens, lens_effects
@@ -25,9 +25,16 @@ from epitransfer.pipeline.core.geometry.poses import (
     relative_pose_with_covariance,
 )
 from epitransfer.pipeline.core.geometry.transfer import VirtualView
-from epitransfer.pipeline.depth.estimation import DepthLimits, estimate_depths
+from epitransfer.pipeline.depth.estimation import RAYS_MISS, TOO_UNCERTAIN, DepthLimits, VirtualBaseline, estimate_depths
 from epitransfer.pipeline.depth.own_side import measure_off_side
-from epitransfer.pipeline.inputs.images.reading import stretch_contrast
+from epitransfer.pipeline.depth.pair_arguments import (
+    CameraLike,
+    PoseLike,
+    check_camera,
+    check_image,
+    check_matches,
+    check_pose,
+)
 from epitransfer.pipeline.match.features import SiftExtractor, extract_features, mutual_matches, root_sift
 from epitransfer.pipeline.match.matcher import PairImage, SearchLimits
 from epitransfer.pipeline.match.matcher_factory import MatcherOptions
@@ -42,7 +49,7 @@ from epitransfer.pipeline.refine.pair.relative_pose import refine_pair
 _MATCHING_PX, _BAND_SIGMAS, _SIGMA_PX, _CONSENSUS_PX, _MAX_RELATIVE_SIGMA = 1600, 4.0, 0.5, 1.5, 0.25
 # Image size and number of features for the tie points, and for a pair that the tracker loses.
 _FEW_FEATURES, _MANY_FEATURES = SiftExtractor(640, 1500), SiftExtractor(_MATCHING_PX, 8192)
-_FEWEST_DEPTHS, _SMALLEST_SIDE_PX = 15, 64
+_FEWEST_DEPTHS = 15
 # Smallest range of a point, and the first guess for the scene, in baselines.
 _NEAREST, _USUAL = 0.25, 6.0
 # With depths for a larger share of the corners, the guess was good enough.
@@ -56,14 +63,30 @@ _LEAST_SIGMA = 1e-5
 _EXACT_LENS = LensSigmas(0.0, 0.0, 0.0, 0.0, 0.0)
 _METHODS = ("epitransfer", "dlt")
 _VIEWS = tuple(view.value for view in VirtualView)
+_REFUSED_MATCH = "the match fits neither its patch nor the other matches"
+# The stage's own texts name its settings.
+_REASONS = {
+    TOO_UNCERTAIN: f"the sigma is above {100 * _MAX_RELATIVE_SIGMA:.0f} % of the depth",
+    RAYS_MISS: f"the rays miss each other by more than {_BAND_SIGMAS:.0f} sigmas",
+}
+_NO_RAY = "a pixel is NaN or masked, outside its image, or beyond the reach of the lens model"
 
 
-class PairDepths(NamedTuple):
-    """The depths of n pixels of the ref image."""
+@dataclass(frozen=True, slots=True)
+class PairDepths:
+    """The depths of n pixels of the ref image, from m matches. It unpacks into pixels, depths and sigmas."""
 
     pixels: Floats  # (n, 2) column and row in the image as given
     depth_m: Floats  # (n,) along the optical axis
     sigma_m: Floats  # (n,) from the errors of the matches, of both poses and of the lens; larger if unconfirmed
+    index: Ints  # (n,) the row of each depth among the matches
+    reasons: AnyArray  # (m,) why a match has given no depth; empty text if it has
+
+    def __iter__(self) -> Iterator[Floats]:
+        return iter((self.pixels, self.depth_m, self.sigma_m))
+
+    def __getitem__(self, position: int) -> Floats:
+        return tuple(self)[position]
 
     @property
     def is_confirmed(self) -> Bools:
@@ -79,15 +102,15 @@ def _measure_off_plane(depths: PairDepths) -> Floats:
 def _widen_unconfirmed(depths: PairDepths) -> PairDepths:
     off_plane = _measure_off_plane(depths)
     doubt = np.minimum(off_plane, _LARGEST_DOUBT) * (off_plane >= _OFF_SIDE)
-    return depths._replace(sigma_m=np.hypot(depths.sigma_m, doubt * depths.depth_m))
+    return replace(depths, sigma_m=np.hypot(depths.sigma_m, doubt * depths.depth_m))
 
 
 def depth_from_pair(
-    ref_image: ArrayLike,
-    src_image: ArrayLike,
-    camera: Camera | ArrayLike,
-    ref_pose: CameraPose | ArrayLike,
-    src_pose: CameraPose | ArrayLike,
+    ref_image: ArrayLike | None,
+    src_image: ArrayLike | None,
+    camera: CameraLike,
+    ref_pose: PoseLike,
+    src_pose: PoseLike,
     *,
     sigma_m: float = 0.05,
     sigma_deg: float = 1.0,
@@ -97,6 +120,7 @@ def depth_from_pair(
     sigma_distortion_px: float = 0.0,
     method: str = "epitransfer",
     virtual_view: str = "adaptive",
+    virtual_baseline_m: VirtualBaseline = "auto",
     matches: tuple[ArrayLike, ArrayLike] | None = None,
     sigma_px: float = _SIGMA_PX,
 ) -> PairDepths:
@@ -104,9 +128,10 @@ def depth_from_pair(
 
     Args:
         ref_image: (height, width) grey or (height, width, 3) RGB, of any number type. It gets the depths.
-        src_image: The same scene from another place.
-        camera: A `Camera`, or the matrix K (3, 3) of a lens without distortion.
-        ref_pose: A `CameraPose`, or the matrix world_from_cam (4, 4), in metres. Camera axes: right, down, forward.
+        src_image: The same scene from another place. With `matches`, both images may be None.
+        camera: A `Camera`, the matrix K (3, 3) of a lens without distortion, or a frame of cameras.json.
+        ref_pose: A `CameraPose`, the matrix world_from_cam (4, 4) in metres, or a frame of cameras.json.
+            The camera's axes are right, down, forward.
         src_pose: The same for the second image.
         sigma_m: One sigma of each position per axis, without the error that both share.
         sigma_deg: One sigma of each attitude per axis.
@@ -116,7 +141,8 @@ def depth_from_pair(
         sigma_distortion_px: One sigma of the distortion, at the corner of the image.
         method: "epitransfer", or "dlt" for linear triangulation.
         virtual_view: Of "epitransfer": "adaptive", or fixed as in the paper, "lateral" or "vertical".
-        matches: Your own: their pixels (n, 2) in ref, and those in src. Masked ones are not in the result.
+        virtual_baseline_m: Distance of a fixed view from ref; "auto" is ten times the baseline.
+        matches: Your own: their pixels (m, 2) in ref, and those in src. See `index` and `reasons` of the result.
         sigma_px: One sigma of each of your matches per axis.
 
     Raises:
@@ -125,13 +151,16 @@ def depth_from_pair(
     """
     lens = LensSigmas(sigma_focal, 0.0, sigma_centre_px, sigma_distortion_px, 0.0)
     if not all(0.0 <= sigma < np.inf for sigma in astuple(lens)):
-        raise _invalid("sigma of the lens", f"{sigma_focal=}, {sigma_centre_px=}, {sigma_distortion_px=}", "at least 0")
+        raise invalid_argument("sigma of the lens", f"{sigma_focal=}, {sigma_centre_px=}, {sigma_distortion_px=}", "at least 0")
     if method not in _METHODS:
-        raise _invalid("method", repr(method), ", ".join(_METHODS))
+        raise invalid_argument("method", repr(method), ", ".join(_METHODS))
     if virtual_view not in _VIEWS:
-        raise _invalid("virtual_view", repr(virtual_view), ", ".join(_VIEWS))
-    own = None if matches is None else _matches(matches, sigma_px)
-    choices = _PairChoices(lens, method, VirtualView(virtual_view), own)
+        raise invalid_argument("virtual_view", repr(virtual_view), ", ".join(_VIEWS))
+    is_length = isinstance(virtual_baseline_m, Real) and 0.0 < float(virtual_baseline_m) < np.inf
+    if not (is_length or str(virtual_baseline_m) == "auto"):
+        raise invalid_argument("virtual_baseline_m", repr(virtual_baseline_m), '"auto", or a length above 0')
+    own = None if matches is None else check_matches(matches, sigma_px)
+    choices = _PairChoices(lens, method, VirtualView(virtual_view), virtual_baseline_m, own)
     pair = orient_pair(ref_image, src_image, camera, ref_pose, src_pose, sigma_m, sigma_deg, spacing_px, choices)
     return _widen_unconfirmed(pair.depths)
 
@@ -141,6 +170,7 @@ class _PairChoices:
     lens: LensSigmas = _EXACT_LENS
     method: str = "epitransfer"
     view: VirtualView = VirtualView.ADAPTIVE
+    virtual_baseline_m: VirtualBaseline = "auto"
     matches: Matches | None = None
 
 
@@ -148,7 +178,7 @@ class _PairChoices:
 class OrientedPair:
     """Two images with their refined poses."""
 
-    images: tuple[Bytes, Bytes]  # Grey
+    images: tuple[Bytes, ...]  # Grey; without both of them, the user has given the matches
     camera: Camera
     poses: tuple[CameraPose, CameraPose]
     relative: RelativePose
@@ -157,11 +187,11 @@ class OrientedPair:
 
 
 def orient_pair(
-    ref_image: ArrayLike,
-    src_image: ArrayLike,
-    camera: Camera | ArrayLike,
-    ref_pose: CameraPose | ArrayLike,
-    src_pose: CameraPose | ArrayLike,
+    ref_image: ArrayLike | None,
+    src_image: ArrayLike | None,
+    camera: CameraLike,
+    ref_pose: PoseLike,
+    src_pose: PoseLike,
     sigma_m: float,
     sigma_deg: float,
     spacing_px: float = 20.0,
@@ -169,11 +199,16 @@ def orient_pair(
 ) -> OrientedPair:
     """Checks the arguments of `depth_from_pair`, and does its work."""
     if not (0.0 <= sigma_m < np.inf and 0.0 <= sigma_deg < np.inf and 4.0 <= spacing_px < np.inf):
-        raise _invalid("sigma or spacing", f"{sigma_m=}, {sigma_deg=}, {spacing_px=}", "at least 0, 0 and 4")
+        raise invalid_argument("sigma or spacing", f"{sigma_m=}, {sigma_deg=}, {spacing_px=}", "at least 0, 0 and 4")
     sigmas = PoseSigmas(*(np.full(3, max(sigma, _LEAST_SIGMA)) for sigma in (sigma_m, np.radians(sigma_deg))))
-    images = _grey(ref_image, "ref_image"), _grey(src_image, "src_image")
-    poses = _pose(ref_pose, sigmas, "ref_pose"), _pose(src_pose, sigmas, "src_pose")
-    pair = _ImagePair(images, _camera(camera, images), poses, choices or _PairChoices())
+    choices = choices or _PairChoices()
+    given = {"ref_image": ref_image, "src_image": src_image}
+    needed = [name for name, image in given.items() if image is not None or choices.matches is None]
+    images = tuple(check_image(given[name], name) for name in needed)
+    poses = check_pose(ref_pose, sigmas, "ref_pose"), check_pose(src_pose, sigmas, "src_pose")
+    pair = _ImagePair(images, check_camera(camera, images, choices.matches), poses, choices)
+    if choices.matches is not None:
+        _check_pixels(choices.matches, pair.camera)
     found = pair.find_depths(spacing_px) if pair.baseline_m > 0.0 else None
     if pair.baseline_m > 0.0 and not (found and found.is_confirmed):
         _check_conventions(pair)
@@ -189,9 +224,18 @@ def orient_pair(
     return found
 
 
+def _check_pixels(matches: Matches, camera: Camera) -> None:
+    """A few matches may have left the image. If most have, they are no pixels of this camera."""
+    pixels = np.array([matches.ref_px, matches.src_px])
+    n_given = np.count_nonzero(np.isfinite(pixels).all(axis=(0, 2)))
+    n_inside = np.count_nonzero(camera.contains(pixels).all(axis=0))
+    if 2 * n_inside <= n_given:
+        raise invalid_argument("matches", f"{n_inside} of {len(matches)} inside the images", "column and row, from 0")
+
+
 @dataclass(frozen=True, slots=True)
 class _ImagePair:
-    images: tuple[Bytes, Bytes]
+    images: tuple[Bytes, ...]
     camera: Camera
     poses: tuple[MeasuredPose, MeasuredPose]
     choices: _PairChoices
@@ -212,21 +256,13 @@ class _ImagePair:
     def match_freely(self) -> Matches:
         """Matches that owe nothing to the poses."""
         if self.choices.matches is not None:
-            return self.check_own_matches(self.choices.matches)
+            return self.choices.matches
         ref, src = extract_features(_FEW_FEATURES, self.images)
         if min(len(ref.pixels), len(src.pixels)) < _FEWEST_DEPTHS:
             return Matches.isotropic(np.zeros((0, 2)), np.zeros((0, 2)), np.zeros(0), np.zeros(0))
         ref_rows, src_rows = mutual_matches(root_sift(ref.descriptors), root_sift(src.descriptors))
         variance_px2 = (_SIGMA_PX * ref.scale[ref_rows].astype(np.float64)) ** 2
-        matches = Matches.isotropic(ref.pixels[ref_rows], src.pixels[src_rows], variance_px2, np.ones(len(ref_rows)))
-        return self.check_own_matches(matches)
-
-    def check_own_matches(self, matches: Matches) -> Matches:
-        """The user's matches, without those that have no rays. The fit of the pose finds the wrong ones."""
-        pixels = np.array([matches.ref_px, matches.src_px])
-        if not self.camera.contains(pixels).all():
-            raise _invalid("matches", "pixels outside the images", "column and row, from 0")
-        return matches.take(np.flatnonzero(np.isfinite(self.camera.rays(pixels)).all(axis=(0, 2))))
+        return Matches.isotropic(ref.pixels[ref_rows], src.pixels[src_rows], variance_px2, np.ones(len(ref_rows)))
 
     def describe_lens(self, flight: Flight) -> tuple[SeenLens, SeenLens] | None:
         """The main errors of the lens, for ref and src; None if it is exact."""
@@ -242,7 +278,7 @@ class _ImagePair:
     def find_depths(self, spacing_px: float) -> OrientedPair | None:
         """Tries the cheapest way first: the tracker alone, then with tie points from SIFT, then SIFT alone."""
         if self.choices.matches is not None:
-            return self.depths(self.check_own_matches(self.choices.matches))
+            return self.depths(self.choices.matches)
         tracker = Tracker(_MATCHING_PX, spacing_px, True, _BAND_SIGMAS, _USUAL * self.baseline_m, None)
         ref = tracker.prepare(self.images[0], self.camera, self.poses[0])
         src = tracker.prepare(self.images[1], self.camera, self.poses[1], is_ref=False)
@@ -258,9 +294,17 @@ class _ImagePair:
 
     def depths(self, matches: Matches) -> OrientedPair | None:
         """Refines the relative pose with the matches, and transfers them. A few depths may be chance, and give none."""
-        kept, camera, names = matches.take(matches.inlier), self.camera, ("ref", "src")
-        if len(kept) < _FEWEST_DEPTHS:
+        camera = self.camera
+        names = "ref", "src"
+        pixels = np.array([matches.ref_px, matches.src_px])
+        has_rays = camera.contains(pixels).all(axis=0) & np.isfinite(camera.rays(pixels)).all(axis=(0, 2))
+        rows = np.flatnonzero(matches.inlier & has_rays)
+        # Of a handful of matches that the user has picked, half must fit.
+        is_own = self.choices.matches is not None
+        fewest = np.clip(len(rows) / 2, 1, _FEWEST_DEPTHS) if is_own else _FEWEST_DEPTHS
+        if len(rows) < fewest:
             return None
+        kept = matches.take(rows)
         rays = MatchRays.from_pixels(kept.ref_px, kept.src_px, camera, camera, kept.covariance_px2)
         flight = Flight(dict.fromkeys(names), dict.fromkeys(names, camera), dict(zip(names, self.poses, strict=True)))
         inliers = PairInliers(
@@ -279,11 +323,15 @@ class _ImagePair:
             pose = replace(pose, by_lens=None if refined.by_lens is None else jacobian @ refined.by_lens)
         usual_rad = (refined.after.median_px or 0.0) / camera.focal_px
         limits = DepthLimits(_MAX_RELATIVE_SIGMA, np.inf, _BAND_SIGMAS, usual_rad)
-        found = estimate_depths(self.choices.method, self.choices.view, "auto", rays, pose, limits)
+        choices = self.choices
+        found = estimate_depths(choices.method, choices.view, choices.virtual_baseline_m, rays, pose, limits)
         good = found.kept
-        if good.sum() < _FEWEST_DEPTHS:
+        if good.sum() < fewest:
             return None
-        depths = PairDepths(kept.ref_px[good], found.depths.depth_m[good], np.sqrt(found.depths.variance_m2[good]))
+        reasons = np.where(has_rays, _REFUSED_MATCH, _NO_RAY).astype(object)
+        reasons[rows] = [_REASONS.get(reason, reason) for reason in found.reason]
+        sigma_m = np.sqrt(found.depths.variance_m2[good])
+        depths = PairDepths(kept.ref_px[good], found.depths.depth_m[good], sigma_m, rows[good], reasons)
         return OrientedPair(self.images, camera, (ref, src), pose, depths, refined.mode == PAIR and not refined.problem)
 
 
@@ -329,71 +377,3 @@ def _check_virtual_view(pair: _ImagePair, spacing_px: float) -> None:
             found="the images fit their poses, but this view lies in their epipolar planes",
             expected="a virtual view across the motion", hint='virtual_view="adaptive"',
         )  # fmt: skip
-
-
-def _invalid(name: str, found: str, expected: str) -> UsageError:
-    return UsageError("E-API-01", f"invalid {name}", found=found, expected=expected)
-
-
-def _grey(image: ArrayLike, name: str) -> Bytes:
-    values = np.asarray(image)
-    is_image = values.ndim >= 2 and values.shape[2:] in {(), (1,), (3,), (4,)} and values.dtype.kind in "uif"
-    if not (is_image and min(values.shape[:2]) >= _SMALLEST_SIDE_PX and np.isfinite(values).all()):
-        expected = f"finite numbers (height, width) or (height, width, 3), at least {_SMALLEST_SIDE_PX} px a side"
-        raise _invalid(name, f"{values.dtype} {values.shape}", expected)
-    values = np.atleast_3d(values)[..., :3]
-    if values.dtype != np.uint8:
-        low, high = np.percentile(values[::4, ::4], (0.1, 99.9))
-        values = np.rint(np.interp(values, (low, high), (0.0, 255.0))).astype(np.uint8)
-    grey = values[..., 0] if values.shape[2] == 1 else cv2.cvtColor(values, cv2.COLOR_RGB2GRAY)
-    return stretch_contrast(np.array(grey, np.uint8, order="C"))
-
-
-def _matrix(value: object) -> Floats:
-    """The numbers of an argument; none if it has anything but finite numbers."""
-    try:
-        return np.asarray_chkfinite(value, np.float64)
-    except (TypeError, ValueError):
-        return np.empty(0)
-
-
-def _matches(given: object, sigma_px: float) -> Matches:
-    pixels = _matrix(given)
-    if pixels.ndim != 3 or pixels.shape[::2] != (2, 2) or pixels.shape[1] < _FEWEST_DEPTHS:
-        expected = f"two arrays (n, 2) of finite pixels, with n of at least {_FEWEST_DEPTHS}"
-        raise _invalid("matches", f"numbers of the shape {pixels.shape}", expected)
-    if not 0.0 < sigma_px < np.inf:
-        raise _invalid("sigma_px", repr(sigma_px), "above 0")
-    ref_px, src_px = pixels
-    return Matches.isotropic(ref_px, src_px, np.full(len(ref_px), sigma_px**2), np.ones(len(ref_px)))
-
-
-def _camera(camera: Camera | ArrayLike, images: tuple[Bytes, Bytes]) -> Camera:
-    if not isinstance(camera, Camera):
-        matrix, (height, width) = _matrix(camera), images[0].shape
-        if matrix.shape != (3, 3) or not np.allclose(matrix.flat[[1, 3, 6, 7, 8]], (0, 0, 0, 0, 1)):
-            raise _invalid("camera", repr(camera), "a Camera, or [[fx, 0, cx], [0, fy, cy], [0, 0, 1]]")
-        (fx, _, cx), (_, fy, cy), _ = matrix.tolist()
-        camera = Camera("pinhole", width, height, fx, fy, cx, cy)
-    if camera.model not in {"pinhole", "brown", "fisheye"} or not (camera.fx > 0.0 and camera.fy > 0.0):
-        raise _invalid("camera", repr(camera), "the model pinhole, brown or fisheye, and positive focal lengths")
-    if any(image.shape != (camera.height, camera.width) for image in images):
-        sizes = " and ".join(f"{image.shape[1]} x {image.shape[0]}" for image in images)
-        raise _invalid("image size", sizes, f"that of the camera, {camera.width} x {camera.height}")
-    return camera
-
-
-def _pose(pose: CameraPose | ArrayLike, sigmas: PoseSigmas, name: str) -> MeasuredPose:
-    if isinstance(pose, MeasuredPose):
-        return pose
-    rotation = centre = _matrix(())
-    if isinstance(pose, CameraPose):
-        rotation, centre = _matrix(pose.rotation), _matrix(pose.centre)
-    elif (matrix := _matrix(pose)).shape in {(3, 4), (4, 4)} and np.allclose(matrix[3:], (0, 0, 0, 1)):
-        rotation, centre = matrix[:3, :3], matrix[:3, 3]
-    is_rotation = rotation.shape == (3, 3) and np.allclose(rotation @ rotation.T, np.eye(3), atol=1e-3)
-    if not (is_rotation and np.linalg.det(rotation) > 0.0 and centre.shape == (3,)):
-        raise _invalid(name, repr(pose), "CameraPose(rotation (3, 3), centre (3,)), or world_from_cam (4, 4)")
-    # Rotations from text files are rounded.
-    left, _, right = np.linalg.svd(rotation)
-    return MeasuredPose(left @ right, centre, sigmas, PoseSigmas(np.zeros(3), np.zeros(3)))

@@ -51,7 +51,7 @@ def guide_pairs(
     points = start.tie_points if overlaps else select(start.tie_points, start.first_poses)
     cameras = start.start_cameras()
     images = {
-        name: _round_image(PosedImage(file, cameras[name], pose, *places[name], points.get(name)))
+        name: _round_image(PosedImage(file, cameras[name], pose, *places[name], points.get(name), name))
         for name, pose in start.start_poses().items()
         if (file := start.images.get(name))
     }

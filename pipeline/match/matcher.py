@@ -9,6 +9,7 @@ from typing import Protocol
 import cv2
 import numpy as np
 
+from epitransfer.pipeline.core.flight import ImageFile
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bytes, Floats, Ints, Singles
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.epipolar import EpipolarBand, EpipolarTolerance, rays_in_ref
@@ -25,6 +26,8 @@ class PairImage:
     camera: Camera
     image: Bytes  # (height, width) grey or (height, width, 3) RGB
     features: Features = field(default_factory=Features.empty)  # of the image at full size; empty for a dense matcher
+    name: str = ""  # the frame's id, and its photo; only the user's matcher needs them
+    file: ImageFile | None = None
 
     @property
     def grey(self) -> Bytes:

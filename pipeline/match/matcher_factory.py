@@ -8,6 +8,8 @@ from epitransfer.pipeline.match.features import SiftExtractor, root_sift
 from epitransfer.pipeline.match.flow_matcher import DenseMatcher, DisFlow
 from epitransfer.pipeline.match.matcher import Matcher, NearestNeighbourMatcher
 from epitransfer.pipeline.match.networks.weights import NETWORKS_BY_MATCHER, WeightsFile, load_state
+from epitransfer.pipeline.match.user_function import UserFunction
+from epitransfer.pipeline.match.user_matcher import UserMatcher
 
 DENSE_MATCHERS = ("raft", "dis")
 # Largest ratio of best to second-best distance within the epipolar band.
@@ -25,10 +27,19 @@ class MatcherOptions:
     max_features: int | None = None  # features or dense points per image; None for the matcher's default
     weights: tuple[WeightsFile, ...] = ()  # empty for a matcher without a network
     device: str = "cpu"  # "cpu", "cuda" or "mps"
+    user: UserFunction | None = None
+    user_digest: str = ""  # of the files of the user's matcher
+
+    @property
+    def has_features(self) -> bool:
+        """Whether it describes each photo first. Any other takes long for each pair."""
+        return self.user is None and self.name not in DENSE_MATCHERS
 
     def build(self, notes: list[str]) -> Matcher:
         """Builds the matcher; its networks load on first use. `notes` receives messages for the user."""
         most = self.max_features or (4096 if self.name == "xfeat" else 8192)
+        if self.user:
+            return UserMatcher(self.user, self.user_digest, most)
         if self.name == "sift":
             return NearestNeighbourMatcher(SiftExtractor(self.max_image_px, most), root_sift, _SIFT_RATIO)
         if self.name == "dis":

@@ -20,7 +20,7 @@ from epitransfer.pipeline.inputs.images.recent_photos import RecentPhotos
 from epitransfer.pipeline.match.features import prefetch, store_features
 from epitransfer.pipeline.match.guides import GuidedPair
 from epitransfer.pipeline.match.matcher import SearchLimits
-from epitransfer.pipeline.match.matcher_factory import DENSE_MATCHERS, MatcherOptions
+from epitransfer.pipeline.match.matcher_factory import MatcherOptions
 from epitransfer.pipeline.match.pair_matching import PosedImage, drop_hidden_matches, load_pair_images, match_pair
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ class BandMatcher:
     def shard_size(self, n_pairs: int) -> int:
         """See `PairMatcher.shard_size`."""
         del n_pairs
-        return DENSE_SHARD if self.options.name in DENSE_MATCHERS else PAIR_SHARD
+        return PAIR_SHARD if self.options.has_features else DENSE_SHARD
 
     def match(self, pairs: Sequence[GuidedPair]) -> Iterator[tuple[Matches, str]]:
         """See `PairMatcher.match`."""

@@ -144,6 +144,7 @@ class PosedImage:
     place: EnuFrame | None  # the camera centre; None in a local frame
     rotation_at_place: Floats  # (3, 3) from the camera to east, north and up there
     tie_points: Floats | None = None  # (n, 3) column, row and depth; None if the ground counts as level
+    name: str = ""  # the frame's id
 
     def pose_near(self, ref: PosedImage) -> MeasuredPose:
         """The pose on the axes at ref's place, with heights as logged.
@@ -200,6 +201,6 @@ def load_pair_images(
         pixels = (
             remove_pattern(source.file, read_colour(source.file)) if matcher.uses_colour else read_grey(source.file)
         )
-        return PairImage(source.camera, pixels, features)
+        return PairImage(source.camera, pixels, features, source.name, source.file)
 
     return load_pairs(pairs, load, _MAX_DECODED_IMAGES)

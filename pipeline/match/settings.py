@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Literal
+from typing import Literal, get_args
 
-from pydantic import Field
+from pydantic import Field, field_serializer, field_validator
 
-from epitransfer.pipeline.core.settings import AutoDistance, StageConfig
-from epitransfer.pipeline.inputs.setting_fields import Paths, path_field
+from epitransfer.pipeline.core.settings import AutoDistance
+from epitransfer.pipeline.inputs.readers.files import as_list, find_files
+from epitransfer.pipeline.inputs.setting_fields import Paths, SourceConfig, path_field
 from epitransfer.pipeline.match.networks.weights import find_matcher_weights
+from epitransfer.pipeline.match.user_function import UserFunction
+
+BuiltInMatcher = Literal["track", "sift", "xfeat", "raft", "dis"]
 
 
-class MatchConfig(StageConfig):
+class MatchConfig(SourceConfig):
     """Options of the matcher."""
 
-    matcher: Literal["track", "sift", "xfeat", "raft", "dis"] = Field(
+    matcher: BuiltInMatcher | str = Field(
         "track",
-        description="Matcher; track searches for corners along their epipolar lines, and leaves lost pairs to sift",
+        description="track, sift, xfeat, raft, dis, or your own as module:function",
+        json_schema_extra={"module": True},
     )
+    matcher_files: Paths = path_field("Files that your matcher reads; a change makes the stage stale")
     spacing_px: float = Field(
         24.0,
         ge=4.0,
@@ -54,6 +60,30 @@ class MatchConfig(StageConfig):
         1.5, gt=0.0, description="Largest residual of an inlier to the epipolar geometry, in the reduced image (px)"
     )
 
+    @field_validator("matcher", mode="before")
+    @classmethod
+    def _check_matcher(cls, given: object) -> object:
+        if not (isinstance(given, str) and (given in get_args(BuiltInMatcher) or UserFunction.parse(given))):
+            raise ValueError(f"{', '.join(get_args(BuiltInMatcher))}, or module:function of a module that can be imported")
+        return given
+
+    @field_serializer("matcher")
+    def _hide_folder(self, matcher: str) -> str:
+        return self.user_function.name if self.user_function else matcher
+
+    @property
+    def user_function(self) -> UserFunction | None:
+        """The user's matcher; None for one of ours."""
+        return UserFunction.parse(self.matcher)
+
+    def find_missing_sources(self) -> dict[str, str]:
+        """As that of `StageConfig`. Weights have their own error, which says how to get them."""
+        missing = super().find_missing_sources() if self.user_function else {}
+        return {key: name for key, name in missing.items() if key != "weights"}
+
     def source_files(self) -> list[Path]:
-        """The weights of the matcher."""
+        """The weights of our matcher, or the source and the files of the user's."""
+        if user := self.user_function:
+            named = (Path(file) for name in as_list(self.matcher_files) for file in find_files(name, ("",)))
+            return [*user.list_files(), *named]
         return [found.path for found in find_matcher_weights(self.matcher, self.weights)]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
@@ -16,7 +16,7 @@ import pyarrow as pa
 from epitransfer.pipeline.core.errors import EmptyResultError
 from epitransfer.pipeline.core.facts import IngestFacts, MatchFacts, PairFacts, require
 from epitransfer.pipeline.core.files.datasets import map_to_dataset
-from epitransfer.pipeline.core.files.digests import digest_json
+from epitransfer.pipeline.core.files.digests import digest_file, digest_json
 from epitransfer.pipeline.core.files.tables import count_rows
 from epitransfer.pipeline.core.flight import Flight, places_from_table, remove_geoid_slope
 from epitransfer.pipeline.core.geometry.epipolar import EpipolarTolerance
@@ -25,7 +25,7 @@ from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.match.earlier_matches import EarlierMatches, add_keys
 from epitransfer.pipeline.match.guides import GuidedPair, guide_pairs
 from epitransfer.pipeline.match.matcher import SearchLimits
-from epitransfer.pipeline.match.matcher_factory import DENSE_MATCHERS, MatcherOptions, choose_matcher_device
+from epitransfer.pipeline.match.matcher_factory import MatcherOptions, choose_matcher_device
 from epitransfer.pipeline.match.matching_size import choose_matching_sizes
 from epitransfer.pipeline.match.networks.weights import find_matcher_weights
 from epitransfer.pipeline.match.pair_matchers import FEATURE_SHARD, SIFT, TRACK, BandMatcher, PairMatcher, TrackMatcher
@@ -74,12 +74,12 @@ def match_pairs(inputs: MatchInputs, config: MatchConfig, folder: Path, work: Wo
         matcher = TrackMatcher(tracker, band, work.cache)
         pairs = choose_matching_sizes(work, tracker, pairs, method)
 
-    keyed = [(pair, _digest_pair(method, pair)) for pair in pairs]
+    keyed = [(pair, _digest_pair(method, pair, config)) for pair in pairs]
     earlier = EarlierMatches.open(inputs.earlier_matches, (key for _, key in keyed))
     new = [pair for pair, key in keyed if key not in earlier.locations]
     # On a GPU, several processes would only wait for each other.
     here = band.options.device != "cpu"
-    if config.matcher not in (TRACK, *DENSE_MATCHERS):
+    if config.matcher != TRACK and band.options.has_features:
         _extract_features(band, new, work, here=here)
     search = partial(_match_shard, matcher, earlier)
     map_to_dataset(
@@ -88,7 +88,7 @@ def match_pairs(inputs: MatchInputs, config: MatchConfig, folder: Path, work: Wo
 
     matched = _count_matches(folder, pairs, len(new), band, config)
     if not matched.n_inliers:
-        raise _explain_no_inliers(matched, inputs.ingested)
+        raise _explain_no_inliers(matched, inputs.ingested, config)
     return matched
 
 
@@ -125,21 +125,26 @@ def _build_matchers(paired: PairFacts, config: MatchConfig, cache: Path) -> tupl
     # The tracker leaves difficult pairs to SIFT.
     name = SIFT if config.matcher == TRACK else config.matcher
     features = MatcherOptions(name, config.max_image_px, config.max_features, weights, device)
+    if user := config.user_function:
+        digest = digest_json([digest_file(file) for file in config.source_files()])
+        features = replace(features, name=user.name, user=user, user_digest=digest)
     return tracker, BandMatcher(features, limits, config.subpixel, cache)
 
 
 def _digest_method(step_version: int, config: MatchConfig, tracker: Tracker, band: BandMatcher) -> str:
     """Of all that changes the matches of any pair."""
     weights = [file.sha256 for file in band.options.weights]
-    libraries = [cv2.__version__, version("numba"), version("torch") if weights else ""]
+    libraries = [cv2.__version__, version("numba"), version("torch") if weights else band.options.user_digest]
     # Weights count by their content, because their file may move.
-    settings = config.model_dump(exclude={"weights", "max_failed_share"})
+    settings = config.model_dump(exclude={"weights", "matcher_files", "max_failed_share"})
     scene = [tracker.scene_m, tracker.ground_m, band.limits.band.nearest_m]
     return digest_json([step_version, libraries, settings, weights, band.options.device, *scene])
 
 
-def _digest_pair(method: str, pair: GuidedPair) -> str:
-    return digest_json([method, pair.ref.digest(), pair.src.digest(), pair.is_needed, pair.halvings])
+def _digest_pair(method: str, pair: GuidedPair, config: MatchConfig) -> str:
+    # The user's matcher may look its matches up by the names of the frames.
+    names = [pair.pair_id] if config.user_function else []
+    return digest_json([method, pair.ref.digest(), pair.src.digest(), pair.is_needed, pair.halvings, *names])
 
 
 def _extract_features(band: BandMatcher, pairs: Sequence[GuidedPair], work: Work, *, here: bool) -> None:
@@ -182,7 +187,7 @@ def _count_matches(
     )
 
 
-def _explain_no_inliers(matched: MatchedPairs, ingested: IngestFacts) -> EmptyResultError:
+def _explain_no_inliers(matched: MatchedPairs, ingested: IngestFacts, config: MatchConfig) -> EmptyResultError:
     counts = f"{matched.n_matches} matches in {matched.n_pairs} pairs, none fits"
     if ingested.orientation and ingested.orientation.overlaps == 0:
         return EmptyResultError(
@@ -191,6 +196,14 @@ def _explain_no_inliers(matched: MatchedPairs, ingested: IngestFacts) -> EmptyRe
             found=f"no overlap between any two photos; {counts}",
             expected="overlapping photos of one flight",
             hint="check that the photos belong together, and that they show more than water, snow or sky",
+        )
+    if user := config.user_function:
+        return EmptyResultError(
+            "E-MATCH-01",
+            f"no match of {user.name} fits the photos and their poses",
+            found=counts,
+            expected="columns and rows in the photos as given: first those in ref, then those in src",
+            hint="to see whether the flight can be matched at all: --set match.matcher=track",
         )
     return EmptyResultError(
         "E-MATCH-01",

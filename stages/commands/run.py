@@ -190,7 +190,7 @@ def run_workflow(
         by_hand.insert(0, ("command line", absolute_paths({"score": {"lidar": lidar}}, CONFIG_MODELS, Path.cwd())))
     if reference:
         by_hand.insert(0, ("command line", _tie_sections(reference, lidar, [*base, *by_hand])))
-    configuration = replace(resolve_settings([*base, *by_hand]), source=source)
+    configuration = replace(resolve_settings([*base, *by_hand], (source or folder.source).file), source=source)
     if "ingest" not in configuration.sections:
         raise UsageError(
             "E-RUN-07",
@@ -401,7 +401,9 @@ def _stage_command(name: str) -> Callable[..., None]:
 
 def _resolve_stored(name: str, run: Path, command_line: list[tuple[str, Sections]]) -> Configuration:
     """A stage without a section in the stored workflow runs with its defaults."""
-    return resolve_settings([("default", {name: {}}), ("run folder", stored_sections(RunFolder(run))), *command_line])
+    folder = RunFolder(run)
+    layers = [("default", {name: {}}), ("run folder", stored_sections(folder)), *command_line]
+    return resolve_settings(layers, folder.source.file)
 
 
 def _run_stage(

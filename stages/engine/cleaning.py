@@ -63,7 +63,9 @@ def _clean_intermediate(folder: RunFolder) -> Cleaning:
     configuration = stored_configuration(folder)
     fresh = [name for name, state in stage_states(folder, configuration).items() if state.status == "fresh"]
     outputs = {name for stage in fresh for name in STAGES[stage].outputs if name in _INTERMEDIATE}
-    if any(file.product is Product.PAIR for file in configuration.value("export.files") or ()):
+    exports_pair = any(file.product is Product.PAIR for file in configuration.value("export.files") or ())
+    # The user's matcher may not give the same matches again, and no export may run it.
+    if exports_pair or ("matches" in outputs and configuration.sections["match"].user_function):
         outputs.discard("matches")
     folder.mark_cleaned(outputs)
     results = list(_list_unchanged(folder, _list_results(folder, outputs)))

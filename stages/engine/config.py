@@ -18,7 +18,7 @@ from pydantic.fields import FieldInfo
 from epitransfer.pipeline.core.errors import InputError, UsageError
 from epitransfer.pipeline.core.files.text_encodings import decode_text
 from epitransfer.pipeline.core.limits import WORKFLOW_BYTES, check_limit
-from epitransfer.pipeline.core.settings import is_path_field
+from epitransfer.pipeline.core.settings import is_module_field, is_path_field
 from epitransfer.stages.engine.workflow_text import MAX_SHOWN_CHARACTERS, parse_toml
 
 Sections = dict[str, dict[str, Any]]
@@ -99,6 +99,8 @@ def _absolute_keys(table: dict[str, Any], model: type[BaseModel], base: Path) ->
         value, inner = table.get(key), next(iter(get_args(field.annotation)), None)
         if key in table and is_path_field(field):
             out[key] = _path_value(value, base, field)
+        elif is_module_field(field) and isinstance(value, str) and ":" in value:
+            out[key] = _absolute(value.strip(), base)
         elif isinstance(value, list) and isinstance(inner, type) and issubclass(inner, BaseModel):
             out[key] = [_absolute_keys(one, inner, base) if isinstance(one, dict) else one for one in value]
     return out

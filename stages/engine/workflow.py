@@ -81,7 +81,7 @@ def stored_sections(folder: RunFolder) -> Sections:
     return mend_stored_limits(folder.workflow)
 
 
-def resolve_settings(layers: Iterable[tuple[str, Sections]]) -> Configuration:
+def resolve_settings(layers: Iterable[tuple[str, Sections]], workflow_file: Path | str = "") -> Configuration:
     """Merges and validates layers of settings; says what became of those of earlier versions."""
     translated = []
     for origin, given in layers:
@@ -95,14 +95,23 @@ def resolve_settings(layers: Iterable[tuple[str, Sections]]) -> Configuration:
             say(f"note: {note} ({origin})")
         translated.append((origin, sections))
     configuration = resolve_configuration(translated, CONFIG_MODELS)
-    if not (tested := list_tested_products(configuration)):
-        return configuration
-    return resolve_configuration([*translated, ("default", {name: {} for name in tested})], CONFIG_MODELS)
+    added: list[tuple[str, Sections]] = [("default", {name: {}}) for name in list_tested_products(configuration)]
+    added += _locate_matcher(configuration, workflow_file)
+    return resolve_configuration([*translated, *added], CONFIG_MODELS) if added else configuration
+
+
+def _locate_matcher(configuration: Configuration, workflow_file: Path | str) -> list[tuple[str, Sections]]:
+    """The layer for a matcher that lies beside the workflow file, but was named from another folder."""
+    user = configuration.sections["match"].user_function if "match" in configuration.sections else None
+    folder = Path(workflow_file).resolve().parent
+    if not (user and workflow_file) or user.lies_in(user.folder) or not user.lies_in(folder):
+        return []
+    return [(configuration.origins["match.matcher"], {"match": {"matcher": str(folder / user.name)}})]
 
 
 def resolve_workflow(file: Path, by_hand: Iterable[tuple[str, Sections]] = ()) -> Configuration:
     """The settings of a workflow file, with those that a command gives beside it."""
-    configuration = resolve_settings([(file.name, load_workflow(file, CONFIG_MODELS)), *by_hand])
+    configuration = resolve_settings([(file.name, load_workflow(file, CONFIG_MODELS)), *by_hand], file)
     return replace(configuration, source=read_source(file))
 
 

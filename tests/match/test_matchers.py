@@ -207,7 +207,7 @@ class TestRaft(MatcherSuite):
 
 def test_every_matcher_of_the_configuration_has_its_suite() -> None:
     """The tracker is no `Matcher`; test_tracker.py has its tests."""
-    from epitransfer.pipeline.match.settings import MatchConfig  # noqa: PLC0415
+    from epitransfer.pipeline.match.settings import BuiltInMatcher  # noqa: PLC0415
 
     named = {suite.name for suite in MatcherSuite.__subclasses__()}
-    assert named | {"track"} == set(MatchConfig.model_fields["matcher"].annotation.__args__)
+    assert named | {"track"} == set(BuiltInMatcher.__args__)

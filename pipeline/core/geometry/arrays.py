@@ -28,3 +28,11 @@ def covariances_from_columns(columns: Sequence[AnyArray]) -> Floats:
     sx, sy, sz, xy, xz, yz = (np.asarray(column, np.float64) for column in columns)
     rows = (sx**2, xy, xz, xy, sy**2, yz, xz, yz, sz**2)
     return np.stack(rows, axis=-1).reshape(-1, 3, 3)
+
+
+def to_finite_numbers(value: object) -> Floats:
+    """The numbers of a user's argument; none if it has anything but finite numbers."""
+    try:
+        return np.asarray_chkfinite(value, np.float64)
+    except (TypeError, ValueError):
+        return np.empty(0)

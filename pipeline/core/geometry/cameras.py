@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from epitransfer.pipeline.core.errors import invalid_argument
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, plain
 from epitransfer.pipeline.core.geometry.lens_residual import residual_polynomial
 
@@ -33,6 +34,13 @@ class Camera:
     # Rotation of the camera during this time, on its own axes. Rays are those of the middle row's pose.
     turn_rad: tuple[float, ...] = (0.0, 0.0, 0.0)
     residual_distortion: tuple[float, ...] = ()  # Coefficients of `residual_terms`; empty for none
+
+    def __post_init__(self) -> None:
+        # Cameras are keys of caches, but OpenCV and JSON give arrays and lists.
+        for name in ("distortion", "turn_rad", "residual_distortion"):
+            given = getattr(self, name)
+            if not (isinstance(given, tuple) and all(isinstance(term, float) for term in given)):
+                object.__setattr__(self, name, _to_tuple(given, name))
 
     @property
     def focal_px(self) -> float:
@@ -109,6 +117,13 @@ class Camera:
         cx = (self.cx + 0.5) * across - 0.5
         cy = (self.cy + 0.5) * down - 0.5
         return replace(self, fx=self.fx * across, fy=self.fy * down, cx=cx, cy=cy)
+
+
+def _to_tuple(given: object, name: str) -> tuple[float, ...]:
+    try:
+        return () if given is None else tuple(np.asarray(given, np.float64).ravel().tolist())
+    except (TypeError, ValueError) as error:
+        raise invalid_argument(name, repr(given), "a list or an array of numbers") from error
 
 
 def find_widest_rays(camera: Camera) -> Floats:

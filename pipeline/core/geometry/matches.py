@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 
@@ -34,6 +35,21 @@ class Matches:
         return Matches(
             self.ref_px[rows], self.src_px[rows], self.covariance_px2[rows], self.score[rows], self.inlier[rows]
         )
+
+
+def convert_matches(given: Any) -> Floats:
+    """(2, n, 2) pixels from a user's two arrays (n, 2), or (n, 1, 2) as OpenCV gives them; masked ones become NaN.
+
+    Raises a ValueError that says what was given instead.
+    """
+    try:
+        parts = [np.ma.filled(np.ma.asarray(part, np.float64), np.nan) for part in given]
+    except (TypeError, ValueError, RuntimeError) as error:
+        raise ValueError(f"{type(given).__name__}: {error}") from error
+    is_pixels = all(not part.size or (part.ndim > 1 and part.shape[-1] == 2) for part in parts)
+    if len(parts) != 2 or not is_pixels or parts[0].size != parts[1].size:
+        raise ValueError(f"{len(parts)} arrays: {', '.join(str(part.shape) for part in parts[:4])}")
+    return np.array([part.reshape(-1, 2) for part in parts])
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from typing import Any
 
 import numpy as np
 
-from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
+from epitransfer.pipeline.core.errors import invalid_argument
+from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints, to_finite_numbers
 from epitransfer.pipeline.core.geometry.datum import FlightDatum
 from epitransfer.pipeline.core.geometry.rotations import gimbal_error_axes, rotation_from_vector, skew
 
@@ -31,16 +33,35 @@ class PoseSigmas:
     gimbal_rad: Floats  # (3,) of yaw, pitch, roll
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class CameraPose:
     """A camera's pose in ENU; those of several cameras if the arrays have a leading axis."""
 
     rotation: Floats  # (3, 3) enu_from_cam, camera RDF
     centre: Floats  # (3,) m
 
+    def __init__(self, rotation: Any, centre: Any = None) -> None:
+        """Takes arrays or lists. Without a centre, the first argument is the whole pose, as in `split_pose`."""
+        if centre is None:
+            rotation, centre = split_pose(rotation, "pose")
+        for name, given in (("rotation", rotation), ("centre", centre)):
+            numbers = given if isinstance(given, np.ndarray) else to_finite_numbers(given)
+            if numbers is not given and not numbers.size:
+                raise invalid_argument(name, repr(given), "a list or an array of finite numbers")
+            object.__setattr__(self, name, numbers)
+
     def perturb(self, error: Floats) -> CameraPose:
         """Applies a small error (6,) or errors (n, 6): rotation vector (rad) and shift (m) in ENU."""
         return CameraPose(rotation_from_vector(error[..., :3]) @ self.rotation, self.centre + error[..., 3:])
+
+
+def split_pose(given: object, name: str) -> tuple[Floats, Floats]:
+    """The rotation and the centre of a user's matrix world_from_cam (4, 4) or (3, 4), or of a frame of cameras.json."""
+    matrix = to_finite_numbers(given.get("model_from_cam") if isinstance(given, Mapping) else given)
+    if matrix.shape not in {(3, 4), (4, 4)} or not np.allclose(matrix[3:], (0, 0, 0, 1)):
+        expected = "CameraPose(rotation (3, 3), centre (3,)), world_from_cam (4, 4), or a frame of cameras.json"
+        raise invalid_argument(name, repr(given), expected)
+    return matrix[:3, :3], matrix[:3, 3]
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,9 +10,9 @@ from numpy.typing import ArrayLike
 
 from epitransfer.pipeline.core.errors import UsageError
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats, Singles
-from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose, RelativePose
 from epitransfer.pipeline.core.geometry.transfer import VirtualView, transfer_depths_with_sigma
+from epitransfer.pipeline.depth.pair_arguments import CameraLike, PoseLike
 from epitransfer.pipeline.depth.pair_depth import OrientedPair, orient_pair
 from epitransfer.pipeline.inputs.images.reading import resize_image
 from epitransfer.pipeline.products.stereo.completion import complete_depths
@@ -38,9 +38,9 @@ class PairDepthMap(NamedTuple):
 def depth_map_from_pair(
     ref_image: ArrayLike,
     src_image: ArrayLike,
-    camera: Camera | ArrayLike,
-    ref_pose: CameraPose | ArrayLike,
-    src_pose: CameraPose | ArrayLike,
+    camera: CameraLike,
+    ref_pose: PoseLike,
+    src_pose: PoseLike,
     *,
     sigma_m: float = 0.05,
     sigma_deg: float = 1.0,

@@ -25,7 +25,13 @@ from epitransfer.pipeline.core.geometry.poses import (
     relative_pose_with_covariance,
 )
 from epitransfer.pipeline.core.geometry.transfer import VirtualView
-from epitransfer.pipeline.depth.estimation import RAYS_MISS, TOO_UNCERTAIN, DepthLimits, VirtualBaseline, estimate_depths
+from epitransfer.pipeline.depth.estimation import (
+    RAYS_MISS,
+    TOO_UNCERTAIN,
+    DepthLimits,
+    VirtualBaseline,
+    estimate_depths,
+)
 from epitransfer.pipeline.depth.own_side import measure_off_side
 from epitransfer.pipeline.depth.pair_arguments import (
     CameraLike,
@@ -151,7 +157,9 @@ def depth_from_pair(
     """
     lens = LensSigmas(sigma_focal, 0.0, sigma_centre_px, sigma_distortion_px, 0.0)
     if not all(0.0 <= sigma < np.inf for sigma in astuple(lens)):
-        raise invalid_argument("sigma of the lens", f"{sigma_focal=}, {sigma_centre_px=}, {sigma_distortion_px=}", "at least 0")
+        raise invalid_argument(
+            "sigma of the lens", f"{sigma_focal=}, {sigma_centre_px=}, {sigma_distortion_px=}", "at least 0"
+        )
     if method not in _METHODS:
         raise invalid_argument("method", repr(method), ", ".join(_METHODS))
     if virtual_view not in _VIEWS:

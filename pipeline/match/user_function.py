@@ -17,8 +17,8 @@ from typing import Any
 
 from epitransfer.pipeline.core.errors import MissingDependencyError
 
-# The threads of a Dask worker share its modules.
-_IMPORTING = threading.Lock()
+# The threads of a Dask worker share its modules and its output, and the user's code may not expect threads.
+_RUNNING = threading.Lock()
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,16 +78,16 @@ class UserFunction:
     @contextmanager
     def running(self) -> Iterator[None]:
         """While the user's code runs, it can import its neighbours, and prints beside the log."""
-        sys.path.insert(0, str(self.folder))
-        try:
-            with redirect_stdout(sys.stderr):
+        with _RUNNING, redirect_stdout(sys.stderr):
+            sys.path.insert(0, str(self.folder))
+            try:
                 yield
-        finally:
-            sys.path.remove(str(self.folder))
+            finally:
+                sys.path.remove(str(self.folder))
 
     def load(self, digest: str) -> Callable[..., Any]:
         """Imports the function, once in each process for each `digest` of its files. Raises what the module raises."""
-        with _IMPORTING, self.running():
+        with self.running():
             return _import_anew(self, digest)
 
     def list_editable_packages(self) -> set[str]:

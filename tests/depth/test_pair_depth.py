@@ -1,11 +1,15 @@
 """Depths from two arrays, against the distance of a level ground."""
 
-from dataclasses import replace
+import json
+import pickle
+from dataclasses import asdict, replace
 
+import cv2
 import numpy as np
 import pytest
 
 from epitransfer.pipeline.core.errors import EmptyResultError, UsageError
+from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.depth.pair_depth import depth_from_pair
 from tests.support.scenes.plane_photos import PLANE_CAMERA, plane_photos
@@ -130,6 +134,10 @@ def test_a_wrong_focal_length_is_in_the_sigmas_if_its_accuracy_is_given(given: d
     [
         ({"method": "midpoint"}, "method"),
         ({"virtual_view": "left"}, "virtual_view"),
+        ({"virtual_baseline_m": 0.0}, "virtual_baseline_m"),
+        ({"virtual_baseline_m": "far"}, "virtual_baseline_m"),
+        ({"matches": "ab"}, "matches"),
+        ({"matches": ([], [])}, "matches"),
         ({"sigma_focal": np.nan}, "lens"),
         ({"matches": (np.ones((30, 2)), np.ones((31, 2)))}, "matches"),
         ({"matches": np.full((2, 30, 2), 900.0)}, "matches"),
@@ -153,3 +161,108 @@ def test_poses_in_another_convention_are_named(given: dict, convert, words: str)
     with pytest.raises(EmptyResultError) as raised:
         depth_from_pair(**given | poses)
     assert words in raised.value.found
+
+
+LENS = {"model": "brown", "width": 640, "height": 480, "fx": 600.0, "fy": 610.0, "cx": 322.0, "cy": 236.0}
+MATRIX = np.array([[600.0, 0.0, 322.0], [0.0, 610.0, 236.0], [0.0, 0.0, 1.0]])
+DISTORTION = np.array([[-0.2, 0.05, 0.001, -0.002, 0.0]])
+EXACT = {"sigma_m": 0.0, "sigma_deg": 0.0, "sigma_px": 0.05}
+
+
+def project_by_opencv(count=200, distortion=DISTORTION, centre=(1.0, 0.3, 0.2)):
+    """Depths in a camera at the origin, their matches, and the two poses."""
+    rng = np.random.default_rng(1)
+    points = np.column_stack([rng.uniform(-6, 6, count), rng.uniform(-4, 4, count), rng.uniform(19, 24, count)])
+    moved = np.eye(4)
+    moved[:3, 3] = centre
+    matches = [
+        cv2.projectPoints(points, np.zeros(3), -np.array(at), MATRIX, distortion)[0] for at in ([0.0] * 3, centre)
+    ]
+    return points[:, 2], matches, (np.eye(4), moved)
+
+
+def test_each_match_has_its_depth_or_its_reason_without_images():
+    depth_m, (ref_px, src_px), poses = project_by_opencv()
+    ref_px = np.ma.masked_array(ref_px)
+    ref_px[3] = np.ma.masked
+    src_px[5] = np.nan
+    src_px[7] = 700.0
+    src_px[11, 0, 1] += 9.0
+    src_px[13] = 2 * ref_px[13] - src_px[13]
+    found = depth_from_pair(
+        None, None, Camera(**LENS, distortion=DISTORTION), *poses, matches=(ref_px, src_px), **EXACT
+    )
+    assert np.flatnonzero(found.reasons != "").tolist() == [3, 5, 7, 11, 13]
+    assert found.index.tolist() == [row for row in range(200) if not found.reasons[row]]
+    assert "NaN or masked, outside" in found.reasons[3] == found.reasons[5] == found.reasons[7]
+    assert found.reasons[11] == "the rays miss each other by more than 4 sigmas"
+    assert "in front of the cameras" in found.reasons[13]
+    assert found.depth_m == pytest.approx(depth_m[found.index], rel=1e-4)
+    assert (found.pixels == ref_px[found.index, 0]).all()
+    assert (pickle.loads(pickle.dumps(found))[1] == found.depth_m).all()  # noqa: S301
+
+
+@pytest.mark.parametrize("count", [1, 3, 200])
+def test_a_matrix_and_a_few_matches_are_enough(count):
+    depth_m, matches, poses = project_by_opencv(count, None)
+    found = depth_from_pair(None, None, MATRIX.tolist(), *poses, matches=matches, **EXACT)
+    assert found.depth_m == pytest.approx(depth_m, rel=1e-4)
+
+
+def test_a_near_virtual_view_magnifies_the_noise_of_the_matches():
+    depth_m, (ref_px, src_px), poses = project_by_opencv(distortion=None, centre=(0.0, 1.0, 3.0))
+    matches = ref_px, src_px + np.random.default_rng(0).normal(0.0, 0.05, src_px.shape)
+    errors = []
+    for length_m in (0.3, 30.0):
+        view = {"virtual_view": "lateral", "virtual_baseline_m": length_m}
+        found = depth_from_pair(None, None, MATRIX, *poses, matches=matches, **EXACT, **view)
+        errors.append(np.median(abs(found.depth_m - depth_m[found.index])))
+    assert errors[0] > 1.5 * errors[1]
+
+
+def test_cameras_and_poses_as_people_have_them():
+    depth_m, matches, poses = project_by_opencv()
+    stored = Camera(**LENS, distortion=tuple(DISTORTION[0]), residual_distortion=(0.0,) * 16)
+    frames = json.loads(json.dumps([{"camera": asdict(stored), "model_from_cam": pose.tolist()} for pose in poses]))
+    forms = [
+        (Camera(**LENS, distortion=DISTORTION[0].tolist()), *frames),
+        (Camera(**LENS, distortion=np.pad(DISTORTION, ((0, 0), (0, 9))).T), *map(CameraPose, frames)),
+        (Camera(**frames[0]["camera"]), *(CameraPose(frame["model_from_cam"]) for frame in frames)),
+        (frames[0]["camera"], *(CameraPose(pose[:3, :3].tolist(), pose[:3, 3].tolist()) for pose in poses)),
+        (frames[0], *(CameraPose(pose[:3, :3], pose[:3, 3:]) for pose in poses)),
+    ]
+    for form in forms:
+        assert depth_from_pair(None, None, *form, matches=matches, **EXACT).depth_m == pytest.approx(depth_m, rel=1e-4)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"distortion": "strong"},
+        {"distortion": [[0.1], [0.2, 0.3]]},
+        {"distortion": [np.nan] * 5},
+        {"distortion": [0.1] * 14},
+        {"model": "pinhole", "distortion": [0.1]},
+        {"model": "fisheye", "distortion": [0.1] * 5},
+        {"model": ["brown"]},
+        {"width": 640.5},
+        {"fx": None},
+        {"cx": "middle"},
+        {"turn_rad": [0.0]},
+        {"readout_s": None},
+        {"residual_distortion": [0.0] * 3},
+        {"k1": 0.1},
+    ],
+)
+def test_any_other_camera_is_refused(change):
+    _, matches, poses = project_by_opencv()
+    with pytest.raises(UsageError, match=r"invalid (camera|distortion)"):
+        depth_from_pair(None, None, LENS | change, *poses, matches=matches)
+
+
+@pytest.mark.parametrize(
+    "arguments", [("level", [0, 0, 0]), (np.eye(3), [0, None, 0]), (np.eye(3),), ({"image": "a"},)]
+)
+def test_any_other_pose_is_refused(arguments):
+    with pytest.raises(UsageError, match="invalid"):
+        CameraPose(*arguments)

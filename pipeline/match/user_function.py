@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import importlib
+import os
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -33,10 +34,10 @@ class UserFunction:
     def parse(cls, setting: str) -> UserFunction | None:
         """From "folder/module:function", in which the folder is optional; None for any other text."""
         path, _, function = setting.rpartition(":")
-        module = Path(path).name.removesuffix(".py")
+        folder, module = os.path.split(path.removesuffix(".py"))
         is_valid = all(name.isidentifier() for name in (*module.split("."), function))
         # Every process has another `__main__`.
-        return cls(Path(path).parent, module, function) if is_valid and module != "__main__" else None
+        return cls(Path(folder), module, function) if is_valid and module != "__main__" else None
 
     @property
     def name(self) -> str:
@@ -55,9 +56,8 @@ class UserFunction:
         """The source of its module or package, and of those in `folder` that it imports."""
         if self.lies_in(self.folder):
             return sorted(file for files in self._find_neighbours().values() for file in files)
-        with suppress(ImportError, ValueError):
-            if spec := find_spec(self._package):
-                return _list_files(spec)
+        if spec := _find_installed(self._package):
+            return _list_files(spec)
         raise MissingDependencyError(
             "E-MATCH-02", "cannot find the module of match.matcher", found=self.name,
             expected=f"the file {self.folder / self._package}.py, or an installed package {self._package}",
@@ -119,7 +119,17 @@ def _is_library(file: Path) -> bool:
 
 def _list_files_in(folder: Path, name: str) -> list[Path]:
     spec = PathFinder.find_spec(name, [str(folder)])
-    return _list_files(spec) if spec else []
+    if spec is None:
+        return []
+    # A folder without `__init__.py`, such as the clone of a library, does not hide the installed package.
+    installed = None if spec.origin else _find_installed(name)
+    return [] if installed and installed.origin else _list_files(spec)
+
+
+def _find_installed(name: str) -> ModuleSpec | None:
+    with suppress(ImportError, ValueError):
+        return find_spec(name)
+    return None
 
 
 def _list_files(spec: ModuleSpec) -> list[Path]:

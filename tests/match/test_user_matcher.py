@@ -39,7 +39,8 @@ def photos():
 
 def match_photos(photos, folder, source, most=8192):
     (folder / "mine.py").write_text(source)
-    file = ImageFile(str(folder / "a.png"), "")
+    cv2.imwrite(str(folder / "a.png"), np.full((360, 480, 3), (10, 20, 200), np.uint8))
+    file = ImageFile(str(folder / "a.png"), digest_file(folder / "a.png"))
     ref, src = (PairImage(CAMERA, image, name=name, file=file) for image, name in zip(photos.images, "ab", strict=True))
     matcher = UserMatcher(UserFunction(folder, "mine", "match"), digest_file(folder / "mine.py"), most)
     limits = SearchLimits(EpipolarTolerance(4.0, 0.5, 1.0), 1.5, 1600)
@@ -92,7 +93,6 @@ def test_a_fault_of_the_matcher_is_named(photos, tmp_path, source, kind, words):
 
 
 def test_the_function_gets_the_photos_in_rgb_and_prints_beside_the_log(photos, tmp_path, capsys):
-    cv2.imwrite(str(tmp_path / "a.png"), np.full((360, 480, 3), (10, 20, 200), np.uint8))
     match_photos(
         photos, tmp_path, "def match(a, b):\n    print(a.name, b.name, a.image.dtype, a.image[0, 0])\n    return [], []"
     )
@@ -101,6 +101,8 @@ def test_the_function_gets_the_photos_in_rgb_and_prints_beside_the_log(photos, t
 
 def test_its_files_are_found_without_an_import_and_an_edit_reaches_a_running_process(tmp_path):
     (tmp_path / "lab").mkdir()
+    (tmp_path / "numpy").mkdir()
+    (tmp_path / "numpy/setup.py").touch()
     (tmp_path / "lab/mine.py").write_text(
         "import numpy, near\ndef match():\n    import later\n    return near.A, later.B"
     )
@@ -210,10 +212,11 @@ def test_stored_matches_map_a_flight_and_only_match_imports_them(small_flight, t
 
 
 @pytest.mark.slow
-def test_workers_and_a_cluster_give_the_same_bytes_and_the_same_error(small_flight, small_run, tmp_path):
+def test_workers_and_a_cluster_give_the_same_bytes_and_the_same_error(small_flight, tmp_path):
     distributed = pytest.importorskip("distributed")
     workflow = write_project(small_flight, tmp_path, SECTION)
-    store_matches(small_run, tmp_path / "matches.npz")
+    epitransfer("run", workflow, "--out", tmp_path / "ours", "--to", "match", "--set", "match.matcher=track")
+    store_matches(tmp_path / "ours", tmp_path / "matches.npz")
     with distributed.LocalCluster(n_workers=1, threads_per_worker=2, dashboard_address=None) as cluster:
         ways = [("--jobs", 1), ("--jobs", 2), ("--scheduler", cluster.scheduler_address)]
         runs = [tmp_path / f"run{number}" for number in range(3)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import astuple, dataclass, replace
-from numbers import Real
 
 import numpy as np
 from numpy.typing import ArrayLike
@@ -164,7 +163,7 @@ def depth_from_pair(
         raise invalid_argument("method", repr(method), ", ".join(_METHODS))
     if virtual_view not in _VIEWS:
         raise invalid_argument("virtual_view", repr(virtual_view), ", ".join(_VIEWS))
-    is_length = isinstance(virtual_baseline_m, Real) and 0.0 < float(virtual_baseline_m) < np.inf
+    is_length = isinstance(virtual_baseline_m, int | float | np.number) and 0.0 < virtual_baseline_m < np.inf
     if not (is_length or str(virtual_baseline_m) == "auto"):
         raise invalid_argument("virtual_baseline_m", repr(virtual_baseline_m), '"auto", or a length above 0')
     own = None if matches is None else check_matches(matches, sigma_px)

@@ -402,8 +402,8 @@ def _stage_command(name: str) -> Callable[..., None]:
 def _resolve_stored(name: str, run: Path, command_line: list[tuple[str, Sections]]) -> Configuration:
     """A stage without a section in the stored workflow runs with its defaults."""
     folder = RunFolder(run)
-    layers = [("default", {name: {}}), ("run folder", stored_sections(folder)), *command_line]
-    return resolve_settings(layers, folder.source.file)
+    stored = "run folder", stored_sections(folder)
+    return resolve_settings([("default", {name: {}}), stored, *command_line], folder.source.file)
 
 
 def _run_stage(

@@ -13,6 +13,7 @@ import pytest
 
 from epitransfer.pipeline.core.errors import MissingDependencyError, ResourceError, UsageError
 from epitransfer.pipeline.core.files.digests import digest_file
+from epitransfer.pipeline.core.files.storage import follow_move
 from epitransfer.pipeline.core.flight import ImageFile
 from epitransfer.pipeline.core.geometry.epipolar import EpipolarTolerance
 from epitransfer.pipeline.core.geometry.poses import relative_pose
@@ -137,6 +138,17 @@ def test_the_module_beside_the_workflow_is_found_from_any_folder(tmp_path):
     for typed in ("mine", "mine.match", "mine:", ":match", "my-file:match", "__main__:match", "3"):
         with pytest.raises(UsageError, match="module:function"):
             resolve(typed)
+
+
+def test_the_copy_of_a_project_has_its_own_module(tmp_path):
+    old, new = tmp_path / "old", tmp_path / "new"
+    for project in (old, new):
+        (project / "run").mkdir(parents=True)
+        (project / "flight.toml").touch()
+        (project / "mine.py").touch()
+    places = {"old_root": str(old / "run"), "witness": str(old / "flight.toml")}
+    assert follow_move(f"{old}/mine:match", new_root=new / "run", **places) == f"{new}/mine:match"
+    assert follow_move(f"{old}/mine:match", new_root=tmp_path / "run", **places) == f"{old}/mine:match"
 
 
 def write_project(flight, folder, section):

@@ -17,6 +17,8 @@ from typing import Any, BinaryIO, TypeVar, cast
 
 from epitransfer.pipeline.core.errors import ResourceError, UsageError, remote_errors
 
+# A setting such as "/folder/package.module:function".
+_FUNCTION = re.compile(r"(?P<package>.*[/\\]\w+)[\w.]*:[^\W\d]\w*")
 # A download may take any time, as long as data keep coming.
 SILENCE_S = 60.0
 # The driver for web servers never tries again by itself.
@@ -129,6 +131,8 @@ def follow_move(path: str, old_root: str, new_root: Path, *, witness: str = "", 
     """
 
     def exists(name: str) -> bool:
+        if not os.path.lexists(name) and (function := _FUNCTION.fullmatch(name)):
+            return os.path.lexists(function["package"]) or os.path.lexists(f"{function['package']}.py")
         return os.path.lexists(name) or any(glob.iglob(name, recursive=True))  # noqa: PTH207 - a whole pattern
 
     if old_root == str(new_root) or not Path(path).is_absolute():

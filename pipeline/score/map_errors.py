@@ -13,6 +13,7 @@ from epitransfer.pipeline.core.facts import Estimate, MapRegistration, Remaining
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.robust_fit import fit_most, geman_mcclure
 from epitransfer.pipeline.quality.span import LEAST_SPAN, SURFACE_MARGIN, measure_span
+from epitransfer.pipeline.refine.control.jackknife import split_into_sectors
 from epitransfer.pipeline.refine.control.reference_surface import PLANE_ROUNDS
 from epitransfer.pipeline.refine.control.registration import (
     ABOUT_EAST,
@@ -32,7 +33,6 @@ from epitransfer.pipeline.score.metrics import describe_errors
 from epitransfer.pipeline.score.within_bound import bound_within_error
 
 _RIM_SHARE = 0.05  # of the points, the farthest from the middle
-_SECTORS = 8  # neighbours share errors, so whole sectors are left out in turn
 _CURVED = slice(3, 6)  # of the terms of a quadratic
 
 # A parameter is determined if its sigma moves the points by less than this share of the distance of the scene.
@@ -62,7 +62,7 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
         # Without a scale, the height is known only where it was compared, and not above that, among the trees.
         value[UP], sigma[UP] = found.measure_height()
     is_known = sigma < limit
-    sigma[UP] = math.hypot(sigma[UP], found.height_bias_m)
+    sigma[UP] = math.hypot(sigma[UP], found.lift_sigma_m)
 
     def estimate(parameter: int, unit: float = 1.0) -> Estimate | None:
         return Estimate(value=unit * value[parameter], sigma=unit * sigma[parameter]) if is_known[parameter] else None
@@ -73,7 +73,7 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
     tilts, level = [ABOUT_EAST, ABOUT_NORTH], [EAST, NORTH]
     tilt, high_side_deg = None, None
     if is_known[tilts].all():
-        tilt = Estimate(value=_DEG_PER_RAD * math.hypot(*value[tilts]), sigma=_DEG_PER_RAD * math.hypot(*sigma[tilts]))
+        tilt = _measure_length(found, tilts, _DEG_PER_RAD * np.eye(2)[None])
         high_side_deg = math.degrees(math.atan2(-value[ABOUT_NORTH], value[ABOUT_EAST])) % 360.0
     return _measure_shape(found) | MapRegistration(
         east_m=estimate(EAST),
@@ -198,14 +198,19 @@ def _measure_movement(found: Registration, parameters: Sequence[int], axes: Sequ
     gains: Floats = np.stack(
         [similarity_terms(found.around_m, np.broadcast_to(axis, found.around_m.shape)) for axis in np.eye(3)[[*axes]]],
         axis=1,
-    )[:, :, parameters]
+    )
+    return _measure_length(found, parameters, gains[:, :, parameters])
+
+
+def _measure_length(found: Registration, parameters: Sequence[int], gains: Floats) -> Estimate:
+    """The median length of n vectors, which `gains` (n, a, p) make of some parameters, and its sigma."""
     values = found.similarity[[*parameters]]
-    moved_m = float(np.median(np.linalg.norm(gains @ values, axis=1)))
+    length = float(np.median(np.linalg.norm(gains @ values, axis=1)))
     # A length near zero is far from linear in the parameters, so their errors are drawn.
     covariance = found.covariance[np.ix_(parameters, parameters)]
     drawn = np.random.default_rng(0).multivariate_normal(values, covariance, _DRAWS, method="cholesky")
-    drawn_m = np.median(np.linalg.norm(gains[:: 1 + len(gains) // SAMPLE_POINTS] @ drawn.T, axis=1), axis=0)
-    return Estimate(value=moved_m, sigma=float(np.sqrt(np.mean((drawn_m - moved_m) ** 2))))
+    lengths = np.median(np.linalg.norm(gains[:: 1 + len(gains) // SAMPLE_POINTS] @ drawn.T, axis=1), axis=0)
+    return Estimate(value=length, sigma=float(np.sqrt(np.mean((lengths - length) ** 2))))
 
 
 def _measure_dome(points: Floats, errors_m: Floats) -> Estimate:
@@ -224,9 +229,9 @@ def _measure_dome(points: Floats, errors_m: Floats) -> Estimate:
     at_rim = terms[is_on_rim, _CURVED].mean(axis=0)
 
     heights_m = []
-    for sector in np.array_split(np.argsort(np.arctan2(north, east)), _SECTORS):
+    for sector in split_into_sectors(points):
         rows = np.delete(np.arange(len(points)), sector)
         factors = fit_most(design[rows], errors_m[rows], geman_mcclure, PLANE_ROUNDS)
         heights_m.append(-at_rim @ factors[_CURVED])
-    sigma_m = np.sqrt(_SECTORS - 1) * np.std(heights_m)
+    sigma_m = np.sqrt(len(heights_m) - 1) * np.std(heights_m)
     return Estimate(value=float(np.mean(heights_m)), sigma=float(sigma_m))

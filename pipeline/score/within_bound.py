@@ -9,9 +9,9 @@ from __future__ import annotations
 import numpy as np
 
 from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Floats
+from epitransfer.pipeline.refine.control.jackknife import split_into_sectors
 from epitransfer.pipeline.refine.control.surface_shift import quadratic_terms
 
-_SECTORS = 8  # neighbours share errors, so whole sectors are left out in turn
 _SIGMAS = 2.0
 
 
@@ -19,12 +19,11 @@ def bound_within_error(measured: Floats, errors_m: Floats, mapped: Floats) -> fl
     """From the errors (m,) of the heights at some places (m, 2), for all places (n, 2) of the map; in metres."""
     terms = np.column_stack(quadratic_terms(*np.vstack([measured, mapped]).T))
     of_measured, of_map = np.split(terms, [len(measured)])
-    east, north = (measured - measured.mean(axis=0)).T
     without_sector_m = [
         _measure_spread(np.delete(of_measured, sector, axis=0), np.delete(errors_m, sector), of_map)
-        for sector in np.array_split(np.argsort(np.arctan2(north, east)), _SECTORS)
+        for sector in split_into_sectors(measured)
     ]
-    sigma_m = np.sqrt(_SECTORS - 1) * np.std(without_sector_m)
+    sigma_m = np.sqrt(len(without_sector_m) - 1) * np.std(without_sector_m)
     return float(_measure_spread(of_measured, errors_m, of_map) + _SIGMAS * sigma_m)
 
 

@@ -13,9 +13,9 @@ from scipy.spatial.transform import Rotation
 
 from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.datum import height_jacobian
-from epitransfer.pipeline.core.geometry.planes import fit_heights
 from epitransfer.pipeline.core.geometry.robust_fit import fit_most, geman_mcclure
 from epitransfer.pipeline.refine.control.form_fit import GROWTH_M, FormFit, fit_forms
+from epitransfer.pipeline.refine.control.jackknife import estimate_covariance
 from epitransfer.pipeline.refine.control.limits import (
     EAVES_M,
     FREE_M,
@@ -38,7 +38,7 @@ from epitransfer.pipeline.refine.control.reference_surface import (
 )
 from epitransfer.pipeline.refine.control.surface_errors import N_SIMILARITY, similarity_terms
 from epitransfer.pipeline.refine.control.surface_shift import SEARCH_M, measure_likeness, quadratic_terms
-from epitransfer.pipeline.refine.control.survey_errors import SurveyErrors, is_coarse
+from epitransfer.pipeline.refine.control.survey_errors import SurveyErrors, is_coarse, measure_rise_m
 
 EAST, NORTH, UP, ABOUT_EAST, ABOUT_NORTH, TURN, SCALE = range(7)
 """The parameters of a similarity: a shift in m, a rotation vector in rad, and the error of the scale as a share."""
@@ -67,16 +67,17 @@ _FORM_LIKENESS = 0.5
 _DOMING_SHARE = 0.05
 # Photos and survey both round the relief off. One of them may do so by this multiple of `SurveyErrors.rounding_m`.
 _ROUNDINGS = 3.0
-# So many sectors of a map are left out in turn.
-_SECTORS = 8
 _EXPLAINED_SIGMAS = 2.0
 # The height of a point on a flatter ray tells little about the error of its depth.
 _FLATTEST_SINE = 0.2
-# These shares of the scatter of the heights are a bias of matches and planes, which no number of points averages out.
-# It differs across a map, so it tilts the map more than it lifts it. Measured on rendered sites.
-_LIFT_SHARE, _TILT_SHARE = 0.08, 0.25
-# A map that is bent is also stretched, so its shift depends on which points count. Likewise.
-_ASIDE_SHARE = 0.7
+# This share of the scatter of the heights is a bias of matches and planes, which no number of points averages out.
+# Measured on rendered sites.
+_LIFT_SHARE = 0.08
+# A map that is bent is also distorted in the plan, where a survey sees little. Its shift, turn and scale then depend on
+# which points count, and move these by such shares of the bend. Likewise.
+_ASIDE_SHARES = (0.7, 0.7, 0.25, 0.25)
+# The column of `_linearise` for the tops of cells. Its factor is 1 if cells hold their highest return, and 0 for means.
+_TOPS = N_SIMILARITY
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,13 +110,19 @@ class Registration:
     is_on_terrain: bool = False  # whether the points are the open ground over a terrain model
     # (m,) by how much the survey may lie beside what the photos show at `measured_rows`, beyond `height_bias_m`
     unseen_m: Floats | float = 0.0
-    height_bias_m: float = 0.0  # the sigma of what all of these places share
+    lift_m: float = 0.0  # of all these places by the tops of cells. `similarity` is free of it, and `shift_m` is not
+    lift_sigma_m: float = 0.0  # of what else they share, such as grass
+
+    @property
+    def height_bias_m(self) -> float:
+        """By how much the whole survey, as it is, may lie beside what the photos show."""
+        return float(np.hypot(self.lift_m, self.lift_sigma_m))
 
     def measure_height(self) -> tuple[float, float]:
-        """How far the compared ground lies above the survey, and its sigma without `height_bias_m`, m."""
+        """How far the compared ground lies above the survey, and its sigma without `lift_sigma_m`, m."""
         if self.is_held:
             # On a slope, a free place would leave the height open too.
-            return float(self.shift_m[UP]), float(np.sqrt(self.shift_covariance[UP, UP]))
+            return float(self.shift_m[UP] + self.lift_m), float(np.sqrt(self.shift_covariance[UP, UP]))
         at_ground = np.zeros(N_SIMILARITY)
         at_ground[[UP, SCALE]] = 1.0, self.ground_m
         return float(at_ground @ self.similarity), float(np.sqrt(at_ground @ self.covariance @ at_ground))
@@ -279,28 +286,29 @@ def _fit_planes(
         held, of_held = _solve_near(design, residuals, before, expected, held_sigma, predicted, shown)
 
     # 5. Free what was held, and add the errors that no number of points averages out.
-    similarity, of_similarity = _solve(design, residuals, before, expected, unknown)
-    used = moved[found.unchanged | found.under_edge]
-    of_similarity += _measure_dependence(used, design, residuals, before, expected, unknown)
-    # Where the plants are, the map may be bent more than on its open ground.
-    bend_m = (found.trend_m + left_m - found.above_m)[found.covered & ~found.on_wall]
-    scatter_m = max(scatter_m, SIGMA_PER_MAD * float(np.median(np.abs(bend_m))))
-    of_similarity[[EAST, NORTH], [EAST, NORTH]] += (_ASIDE_SHARE * scatter_m) ** 2
-    bias_m = scatter_m * np.array([_LIFT_SHARE, _TILT_SHARE, _TILT_SHARE])
-    of_similarity[_IN_HEIGHT, _IN_HEIGHT] += (bias_m / metres_per_unit[_IN_HEIGHT]) ** 2
     on_ground = found.unchanged & is_level
-    height_bias_m, tilt_bias_rad = _measure_bias(around_m[on_ground], found.of_survey.take(on_ground))
-    if surface.is_terrain and not is_coarse(surface.spacing_m, surface.distance_m):
-        # What a fine terrain model hides is the grass, which `register_ground` allows for.
-        height_bias_m = 0.0
-    of_similarity[[ABOUT_EAST, ABOUT_NORTH], [ABOUT_EAST, ABOUT_NORTH]] += tilt_bias_rad**2
+    rise_m = _measure_cell_rise(surface, found)
+    figures = _list_figures(around_m[is_level], rise_m[is_level], design.shape[1])
+    used = moved[found.unchanged | found.under_edge]
+    values, of_values = _solve_freely(used, design, residuals, before, expected, figures, surface)
+    similarity, of_similarity = values[:_TOPS], of_values[:_TOPS, :_TOPS]
+    # Where the plants are, the map may be bent more than on its open ground.
+    is_covered = found.covered & ~found.on_wall
+    bend_m = found.trend_m + left_m - found.above_m
+    of_similarity += np.diag(_measure_bend(around_m[is_covered], bend_m[is_covered], radius_m) ** 2)
+    of_similarity[UP, UP] += (_LIFT_SHARE * scatter_m) ** 2
+    tops_share = min(float(np.hypot(values[_TOPS], np.sqrt(of_values[_TOPS, _TOPS]))), 1.0)
+    bias_m = np.hypot(tops_share * found.of_survey.top_m, found.of_survey.hidden_m)[on_ground]
+    of_similarity[_IN_HEIGHT[1:], _IN_HEIGHT[1:]] += _fit_lift(around_m[on_ground], bias_m)[1:] ** 2
+    # What a fine terrain model hides is the grass, which `register_ground` allows for.
+    is_fine_terrain = surface.is_terrain and not is_coarse(surface.spacing_m, surface.distance_m)
     of_rivals = _spread_of_rivals(surface.find_rivals(moved[~found.on_wall]), found.upward[is_level])
     of_similarity[:3, :3] += of_rivals
     rows, outlier_share = _select_measured(surface, moved, found)
     # The fit also uses smooth crowns and low plants, which a laser enters. Clear ground shows what that does.
-    height_bias_m = float(np.hypot(height_bias_m, np.median(left_m[rows]) if len(rows) else 0.0))
+    by_plants_m = np.median(left_m[rows]) if len(rows) else 0.0
     above_m = left_m + height_jacobian(around_m) @ held
-    top_m = found.of_survey.top_m
+    top_m = rise_m + found.of_survey.top_m
     return Registration(
         middle_m=middle_m,
         around_m=around_m,
@@ -321,34 +329,57 @@ def _fit_planes(
         within_m=above_m[rows],
         of_survey=found.of_survey.take(rows),
         unseen_m=np.hypot(top_m[rows] - top_m[on_ground].mean(), LOW_PLANTS_M * surface.has_cell_tops),
-        height_bias_m=height_bias_m,
+        lift_m=float(values[_TOPS] * rise_m[is_level].mean()),
+        lift_sigma_m=float(np.hypot(0.0 if is_fine_terrain else bias_m.mean(), by_plants_m)),
         upward=found.upward[rows],
         is_held=predicted is not None,
         is_on_terrain=surface.is_terrain,
     )
 
 
-def _measure_dependence(
-    places: Floats, design: Floats, residuals: Floats, now: Floats, expected: Floats, sigma: Floats
-) -> Floats:
-    """(7, 7) what the covariance of `_solve` lacks if the fit rests on one part of the site (a block jackknife).
-
-    `places` (m, 3) belong to the first rows of the design.
-    """
-    east, north, _ = (places - places.mean(axis=0)).T
-    sectors = np.array_split(np.argsort(np.arctan2(north, east)), _SECTORS)
-    fits = [_solve(np.delete(design, rows, 0), np.delete(residuals, rows), now, expected, sigma) for rows in sectors]
-    of_values = (_SECTORS - 1) * np.var([values for values, _ in fits], axis=0)
-    of_weakest = np.max([np.diag(covariance) for _, covariance in fits], axis=0)
-    of_all = np.diag(_solve(design, residuals, now, expected, sigma)[1])
-    return np.diag(np.maximum(of_values, of_weakest) - of_all)
+def _measure_cell_rise(surface: ReferenceSurface, found: SurfaceComparison) -> Floats:
+    """(n,) by how much the slope lifts the top of the cell under each point; 0 unless it is a raster's surface."""
+    return surface.has_cell_tops * found.upward[:, 2] * measure_rise_m(found.upward[:, :2], surface.spacing_m)
 
 
-def _measure_bias(places: Floats, errors: SurveyErrors) -> tuple[float, float]:
-    """The sigmas by which the survey's resolution lifts all of some places (m, 3), m, and tilts them, rad."""
-    bias_m = np.hypot(errors.top_m, errors.hidden_m)
-    slope = fit_heights(np.column_stack([places[:, :2], bias_m])[None]).slope
-    return float(bias_m.mean()), float(np.linalg.norm(slope))
+def _fit_lift(around_m: Floats, heights_m: Floats) -> Floats:
+    """(3,) the shift up and the two tilts that explain the heights (n,) at some points (n, 3)."""
+    return np.asarray(np.linalg.lstsq(height_jacobian(around_m)[:, _IN_HEIGHT], heights_m)[0], np.float64)
+
+
+def _list_figures(around_m: Floats, rise_m: Floats, unknowns: int) -> Floats:
+    """(8, unknowns) from the fit to the similarity without the lift by the tops of cells, and to their factor."""
+    figures = np.eye(_TOPS + 1, unknowns)
+    figures[_IN_HEIGHT, _TOPS] = _fit_lift(around_m, rise_m)
+    return figures
+
+
+def _solve_freely(
+    places: Floats,
+    design: Floats,
+    residuals: Floats,
+    now: Floats,
+    expected: Floats,
+    figures: Floats,
+    surface: ReferenceSurface,
+) -> tuple[Floats, Floats]:
+    """As `_solve`, some figures (f, k) of all unknowns. `places` (m, 3) belong to the first rows of the design."""
+    sigma = _list_unknown(surface)
+    step = _find_step(design, residuals, now, expected, sigma)[0]
+    of_points, of_forms = np.split(design, [len(places)])
+    left = residuals[: len(places)] - of_points @ step
+    prior = np.diag(_weigh_priors(sigma, len(step))) + of_forms.T @ of_forms
+    covariance = estimate_covariance(places, of_points, left, prior, figures, surface.block_m)
+    return figures[:, :N_SIMILARITY] @ now + figures @ step, covariance
+
+
+def _measure_bend(around_m: Floats, bend_m: Floats, radius_m: float) -> Floats:
+    """(7,) by how much the similarity of all points (n, 3) may differ from that of the measured ones, given a bend."""
+    sigma = np.zeros(N_SIMILARITY)
+    size_m = SIGMA_PER_MAD * np.median(np.abs(bend_m - np.median(bend_m)))
+    sigma[_IN_PLAN] = size_m * np.divide(_ASIDE_SHARES, (1.0, 1.0, radius_m, radius_m))
+    sigma[_IN_HEIGHT] = np.abs(_fit_lift(around_m, bend_m))
+    return sigma
 
 
 def _select_measured(surface: ReferenceSurface, points: Floats, found: SurfaceComparison) -> tuple[Ints, float]:
@@ -454,8 +485,8 @@ def _linearise(
 ) -> tuple[Floats, Floats]:
     """The derivatives (m, 7 + k) of the distances that are used, and these distances (m,), in sigmas.
 
-    The last k columns are errors of one sigma that are no similarity: eaves, a stretch of the relief, doming,
-    three effects of the survey's resolution, and whatever only the noise of the slopes seems to show.
+    The last k columns are errors of one sigma that are no similarity: the tops of cells, a stretch of the relief,
+    doming, two more effects of the survey's resolution, eaves, and whatever only the noise of the slopes seems to show.
     """
     rows = np.flatnonzero(found.unchanged | found.under_edge)
     is_level = found.even & ~found.on_wall
@@ -464,18 +495,18 @@ def _linearise(
     terms = np.column_stack(quadratic_terms(*points[:, :2].T))
     of_survey = found.of_survey
     of_map_m = np.column_stack([MOST_STRETCH * relief_m, _DOMING_SHARE * surface.distance_m * terms[:, 3:]])
-    shapes_m = np.column_stack([of_map_m, _ROUNDINGS * of_survey.rounding_m, of_survey.top_m, of_survey.hidden_m])
+    by_tops_m = -_measure_cell_rise(surface, found)
+    shapes_m = np.column_stack([by_tops_m, of_map_m, _ROUNDINGS * of_survey.rounding_m, of_survey.hidden_m])
     shapes_m = _remove_plane(shapes_m, terms[:, :3], is_level)
     design = np.column_stack(
-        [similarity_terms(around_m, found.upward), EAVES_M * found.under_edge, found.upward[:, 2:] * shapes_m]
+        [similarity_terms(around_m, found.upward), found.upward[:, 2:] * shapes_m, EAVES_M * found.under_edge]
     )
     sigma_m = surface.weigh(points, found, rows)
     design = design[rows] / sigma_m[:, None]
     noise = found.slope_sigma[rows] / sigma_m
     by_noise = np.vstack([similarity_terms(around_m[rows], np.outer(noise, axis)) for axis in np.eye(3)[:2]])
-    return np.hstack([design, _find_blind_columns(design, by_noise, _list_unknown(surface))]), found.above_m[
-        rows
-    ] / sigma_m
+    blind = _find_blind_columns(design, by_noise, _list_unknown(surface))
+    return np.hstack([design, blind]), found.above_m[rows] / sigma_m
 
 
 def _add_forms(design: Floats, residuals: Floats, forms: FormFit, now: Floats) -> tuple[Floats, Floats]:
@@ -535,8 +566,14 @@ def _solve_near(
 
 def _solve(design: Floats, residuals: Floats, now: Floats, expected: Floats, sigma: Floats) -> tuple[Floats, Floats]:
     """The similarity (7,) after a step from `now`, and its covariance; `expected` with `sigma` is its prior."""
+    step, covariance = _find_step(design, residuals, now, expected, sigma)
+    return now + step[:N_SIMILARITY], covariance[:N_SIMILARITY, :N_SIMILARITY]
+
+
+def _find_step(design: Floats, residuals: Floats, now: Floats, expected: Floats, sigma: Floats) -> tuple[Floats, Floats]:
+    """The step (k,) of all unknowns of `_solve`, and its covariance by the weights."""
     weight = _weigh_priors(sigma, design.shape[1])
     gradient = design.T @ residuals
     gradient[:N_SIMILARITY] += (expected - now) / sigma**2
     covariance = np.linalg.inv(design.T @ design + np.diag(weight)).astype(np.float64)
-    return now + (covariance @ gradient)[:N_SIMILARITY], covariance[:N_SIMILARITY, :N_SIMILARITY]
+    return covariance @ gradient, covariance

@@ -37,7 +37,7 @@ class SurveyErrors:
     noise_m: Floats  # sigma by the scatter of its returns. Plants and edges are in it
     rounding_m: Floats  # by how much a survey that is somewhat coarser would lie lower: positive on a crest
     hidden_m: Floats  # sigma of the relief that the map shows between its returns
-    top_m: Floats  # by how much the highest return of a cell lies above its middle; 0 unless it is a raster's surface
+    top_m: Floats  # by how much noise and plants lift the highest return of a cell; 0 unless it is a raster's surface
 
     @classmethod
     def of(
@@ -45,8 +45,7 @@ class SurveyErrors:
     ) -> SurveyErrors:
         """For the points (n, 3) of a map, from planes through the nearest returns, and a quadratic's height (n,)."""
         hidden_m = _measure_hidden_relief(points, spacing_m)
-        rise_m = measure_rise_m(planes.slope, spacing_m)
-        top_m = rise_m + _HIGHEST_SIGMAS * np.hypot(planes.scatter, hidden_m) + LOW_PLANTS_M
+        top_m = np.hypot(_HIGHEST_SIGMAS * planes.scatter, LOW_PLANTS_M)
         rounding_m = curved_m - planes.height_at(points[:, :2])
         return cls(planes.scatter / np.sqrt(INDEPENDENT), rounding_m, hidden_m, top_m * has_cell_tops)
 

@@ -40,7 +40,8 @@ def _print_summary(honest: Sequence[Outcome], planted: Sequence[Outcome]) -> Non
     easy = [one for one in honest if one.is_easy]
     print(f"\nblamed: {_share(sum(bool(one.blame) for one in honest), len(honest))}")
     print(f"stopped: {dict(Counter(one.error for one in honest if one.error))}")
-    print(f"figures within three sigmas: {_share(sum(abs(off) <= _MOST_SIGMAS for _, off in figures), len(figures))}")
+    for words, limit in (("one sigma", 1.0), ("three sigmas", _MOST_SIGMAS)):
+        print(f"figures within {words}: {_share(sum(abs(off) <= limit for _, off in figures), len(figures))}")
     for name in dict(figures):
         sigmas = np.abs([off for one, off in figures if one == name])
         print(f"  {name}: {len(sigmas)} stated, {np.mean(sigmas < 1.0):.0%} within one sigma")

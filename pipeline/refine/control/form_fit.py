@@ -39,6 +39,7 @@ class FormFit:
 
     similarity: Floats  # (7,)
     covariance: Floats  # (7, 7)
+    of_blocks: Floats  # (7, 7) the part of it that the residuals show
     likeness: float  # see `measure_likeness`
     growth_m: float  # by which rough places are higher still
 
@@ -89,10 +90,10 @@ def fit_forms(surface: ReferenceSurface, points: Floats, middle_m: Floats) -> Fo
     block = np.unique(around_m[:, :2] // (_BLOCK_STEPS * surface.step_m), axis=0, return_inverse=True)[1].ravel()
     pulls = sum_by_group(design * (weight * off_m)[:, None], block)
     inverse = np.linalg.inv(agreed)[:N_SIMILARITY]
-    covariance = inverse @ (pulls.T @ pulls + prior) @ inverse.T
-    covariance += np.diag((_BIAS_SHARE * surface.spacing_m * per_metre) ** 2)
+    of_blocks = inverse @ (pulls.T @ pulls + prior) @ inverse.T
+    covariance = of_blocks + np.diag((_BIAS_SHARE * surface.spacing_m * per_metre) ** 2)
     likeness = measure_likeness(moved[is_covered], above_m[is_covered], surface.step_m)
-    return FormFit(found[:N_SIMILARITY], covariance, likeness, GROWTH_M * found[-1])
+    return FormFit(found[:N_SIMILARITY], covariance, of_blocks, likeness, GROWTH_M * found[-1])
 
 
 def _list_doming(around_m: Floats) -> Floats:

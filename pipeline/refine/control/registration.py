@@ -15,7 +15,7 @@ from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Bools, Floa
 from epitransfer.pipeline.core.geometry.datum import height_jacobian
 from epitransfer.pipeline.core.geometry.robust_fit import fit_most, geman_mcclure
 from epitransfer.pipeline.refine.control.form_fit import GROWTH_M, FormFit, fit_forms
-from epitransfer.pipeline.refine.control.jackknife import estimate_covariance
+from epitransfer.pipeline.refine.control.jackknife import estimate_covariance, measure_shared_error, measure_spread
 from epitransfer.pipeline.refine.control.limits import (
     EAVES_M,
     FREE_M,
@@ -73,9 +73,9 @@ _FLATTEST_SINE = 0.2
 # This share of the scatter of the heights is a bias of matches and planes, which no number of points averages out.
 # Measured on rendered sites.
 _LIFT_SHARE = 0.08
-# A map that is bent is also distorted in the plan, where a survey sees little. Its shift, turn and scale then depend on
-# which points count, and move these by such shares of the bend. Likewise.
-_ASIDE_SHARES = (0.7, 0.7, 0.25, 0.25)
+# Where heights share errors, the plan is distorted too. Shift, turn and scale then depend on which points count: each
+# moves them by this share of these errors. Measured on rendered flights over real tiles.
+_ASIDE_SHARE = 0.7
 # The column of `_linearise` for the tops of cells. Its factor is 1 if cells hold their highest return, and 0 for means.
 _TOPS = N_SIMILARITY
 
@@ -290,12 +290,15 @@ def _fit_planes(
     rise_m = _measure_cell_rise(surface, found)
     figures = _list_figures(around_m[is_level], rise_m[is_level], design.shape[1])
     used = moved[found.unchanged | found.under_edge]
-    values, of_values = _solve_freely(used, design, residuals, before, expected, figures, surface)
+    step = _find_step(design, residuals, before, expected, unknown)[0]
+    values = np.append(before, 0.0) + figures @ step
+    of_values = _estimate_figures(used, design, residuals, step, figures, surface, forms)
     similarity, of_similarity = values[:_TOPS], of_values[:_TOPS, :_TOPS]
     # Where the plants are, the map may be bent more than on its open ground.
     is_covered = found.covered & ~found.on_wall
     bend_m = found.trend_m + left_m - found.above_m
-    of_similarity += np.diag(_measure_bend(around_m[is_covered], bend_m[is_covered], radius_m) ** 2)
+    shared_m = measure_shared_error(moved[is_level], (left_m + values[_TOPS] * rise_m)[is_level])
+    of_similarity += np.diag(_measure_distortion(around_m[is_covered], bend_m[is_covered], shared_m, radius_m) ** 2)
     of_similarity[UP, UP] += (_LIFT_SHARE * scatter_m) ** 2
     tops_share = min(float(np.hypot(values[_TOPS], np.sqrt(of_values[_TOPS, _TOPS]))), 1.0)
     bias_m = np.hypot(tops_share * found.of_survey.top_m, found.of_survey.hidden_m)[on_ground]
@@ -354,30 +357,35 @@ def _list_figures(around_m: Floats, rise_m: Floats, unknowns: int) -> Floats:
     return figures
 
 
-def _solve_freely(
-    places: Floats,
-    design: Floats,
-    residuals: Floats,
-    now: Floats,
-    expected: Floats,
-    figures: Floats,
-    surface: ReferenceSurface,
-) -> tuple[Floats, Floats]:
-    """As `_solve`, some figures (f, k) of all unknowns. `places` (m, 3) belong to the first rows of the design."""
-    sigma = _list_unknown(surface)
-    step = _find_step(design, residuals, now, expected, sigma)[0]
-    of_points, of_forms = np.split(design, [len(places)])
-    left = residuals[: len(places)] - of_points @ step
-    prior = np.diag(_weigh_priors(sigma, len(step))) + of_forms.T @ of_forms
-    covariance = estimate_covariance(places, of_points, left, prior, figures, surface.block_m)
-    return figures[:, :N_SIMILARITY] @ now + figures @ step, covariance
+def _estimate_figures(
+    places: Floats, design: Floats, residuals: Floats, step: Floats, figures: Floats, surface: ReferenceSurface,
+    forms: FormFit | None,
+) -> Floats:  # fmt: skip
+    """(f, f) the covariance of some figures (f, k) of a free fit. `places` (m, 3) belong to its first rows."""
+    weight = _weigh_priors(_list_unknown(surface), len(step))
+    whiten = np.linalg.inv(np.linalg.cholesky(design.T @ design + np.diag(weight)))
+    of_points, of_forms = np.split(design @ whiten.T, [len(places)])
+    left = (residuals - design @ step)[: len(places)]
+    gain = whiten @ figures.T
+    covariance = estimate_covariance(places, of_points, left, gain, surface.block_m)
+    by_priors = gain.T @ whiten * np.sqrt(weight)
+    covariance += by_priors @ by_priors.T
+    if forms:
+        by_forms = gain.T @ of_forms.T @ design[len(places) :, :N_SIMILARITY]
+        # The forms are of the same points, so their errors add to those of the planes, and cancel none.
+        covariance += 2.0 * by_forms @ forms.of_blocks @ by_forms.T
+    return covariance
 
 
-def _measure_bend(around_m: Floats, bend_m: Floats, radius_m: float) -> Floats:
-    """(7,) by how much the similarity of all points (n, 3) may differ from that of the measured ones, given a bend."""
+def _measure_distortion(around_m: Floats, bend_m: Floats, shared_m: float, radius_m: float) -> Floats:
+    """(7,) by how much the similarity of all points (n, 3) may differ from that of the measured ones.
+
+    The measured heights share errors of a sigma `shared_m`. `bend_m` (n,) carries their trend to all points.
+    """
+    terms = np.column_stack(quadratic_terms(*around_m[:, :2].T))
+    dome_m = measure_spread(terms @ np.linalg.lstsq(terms, bend_m)[0])
     sigma = np.zeros(N_SIMILARITY)
-    size_m = SIGMA_PER_MAD * np.median(np.abs(bend_m - np.median(bend_m)))
-    sigma[_IN_PLAN] = size_m * np.divide(_ASIDE_SHARES, (1.0, 1.0, radius_m, radius_m))
+    sigma[_IN_PLAN] = _ASIDE_SHARE * max(shared_m, dome_m) / np.array([1.0, 1.0, radius_m, radius_m])
     sigma[_IN_HEIGHT] = np.abs(_fit_lift(around_m, bend_m))
     return sigma
 
@@ -570,7 +578,9 @@ def _solve(design: Floats, residuals: Floats, now: Floats, expected: Floats, sig
     return now + step[:N_SIMILARITY], covariance[:N_SIMILARITY, :N_SIMILARITY]
 
 
-def _find_step(design: Floats, residuals: Floats, now: Floats, expected: Floats, sigma: Floats) -> tuple[Floats, Floats]:
+def _find_step(
+    design: Floats, residuals: Floats, now: Floats, expected: Floats, sigma: Floats
+) -> tuple[Floats, Floats]:
     """The step (k,) of all unknowns of `_solve`, and its covariance by the weights."""
     weight = _weigh_priors(sigma, design.shape[1])
     gradient = design.T @ residuals

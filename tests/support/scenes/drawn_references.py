@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import numpy as np
 import pyproj
 import rasterio
-from scipy import ndimage
+from scipy import ndimage, special
 
 from epitransfer.pipeline.core.geodesy.crs import CrsTransform
 from epitransfer.pipeline.core.geodesy.enu import EnuFrame
@@ -19,6 +19,7 @@ _IN_METRES, _IN_FEET = "EPSG:32617+5703", "EPSG:2284+6360"
 _FOOT_M = 1200.0 / 3937.0
 _CLOUD_HALF_M = 75.0
 _BUFFER_M = 4.0
+_GRASS_M = 0.05
 BESIDE = ("nothing", "nothing", "other model", "heights above ground", "merged copy", "other form")
 
 
@@ -37,6 +38,7 @@ class Reference:
     beside: str
     is_in_feet: bool
     packing: str
+    grass_m: float = 0.0  # photos show its top, and a model of the terrain the soil
 
     @classmethod
     def draw(cls, rng):
@@ -52,6 +54,7 @@ class Reference:
             beside=rng.choice(BESIDE),
             is_in_feet=rng.random() < 0.2,
             packing=rng.choice(["", "", "", "gz", "zip"]),
+            grass_m=abs(rng.spawn(1)[0].normal(0.0, _GRASS_M)),
         )
 
     @property
@@ -115,7 +118,7 @@ class Reference:
     def _grid(self, site, rng, *, is_terrain):
         """The heights of the cells in the local frame."""
         width = max(round(self.cell_m / CELL_M), 1) | 1
-        layer = site.ground_m if is_terrain else site.top_m
+        layer = site.ground_m - self.grass_m if is_terrain else site.top_m
         is_top = self.has_cell_tops and not is_terrain
         layer = (ndimage.maximum_filter if is_top else ndimage.uniform_filter)(layer, width)
         cells = self._list_cells()
@@ -123,7 +126,11 @@ class Reference:
         down, across = np.indices(cells.shape[:2]) / (len(cells) - 1.0)
         places = first + across[..., None] * (east - first) + down[..., None] * (south - first)
         heights_m = look_up(layer, places.reshape(-1, 3)).reshape(cells.shape[:2])
-        heights_m += rng.normal(0.0, self.noise_m / max(self.cell_m, 1.0), heights_m.shape)
+        if is_top:
+            n_returns = max(self.per_m2 * self.cell_m**2, 1.0)
+            heights_m += self.noise_m * special.ndtri(rng.random(heights_m.shape) ** (1.0 / n_returns))
+        else:
+            heights_m += rng.normal(0.0, self.noise_m / max(self.cell_m, 1.0), heights_m.shape)
         return np.where(places[..., 0] > self.west_m, heights_m, np.nan)
 
     def _write_rasters(self, folder, name, heights_m, *, is_tiled=False, is_height=True):
@@ -149,7 +156,7 @@ class Reference:
         above_m = np.maximum(np.maximum(house_m, crown_m), 0.0)
         up_m = look_up(site.ground_m, places) + above_m + rng.normal(0.0, self.noise_m, len(places))
         returns = np.column_stack([places, up_m, np.where(above_m > 0.0, 1, 2)])
-        return returns[above_m == 0.0] if self.is_terrain else returns
+        return returns[above_m == 0.0] - (0.0, 0.0, self.grass_m, 0.0) if self.is_terrain else returns
 
     def write_clouds(self, folder, name, returns, *, is_tiled=False):
         xyz = self._transform.crs_from_enu(returns[:, :3])

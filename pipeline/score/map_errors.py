@@ -62,7 +62,7 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
         # Without a scale, the height is known only where it was compared, and not above that, among the trees.
         value[UP], sigma[UP] = found.measure_height()
     is_known = sigma < limit
-    sigma[UP] = math.hypot(sigma[UP], found.lift_sigma_m)
+    sigma[UP] = math.hypot(sigma[UP], found.unknown_lift_m)
 
     def estimate(parameter: int, unit: float = 1.0) -> Estimate | None:
         return Estimate(value=unit * value[parameter], sigma=unit * sigma[parameter]) if is_known[parameter] else None

@@ -154,7 +154,7 @@ def join_heights(
     if (above := registered.above_m) is None or reference.area is None or lacks_zero(registered, survey):
         return ScoreFacts()
     facts = delivered.facts
-    above_sigma_m = math.hypot(above.sigma, registered.fit.lift_sigma_m if registered.fit else 0.0)
+    above_sigma_m = math.hypot(above.sigma, registered.fit.unknown_lift_m if registered.fit else 0.0)
     gap_m = above.value - (float(shift.translation_m[UP]) if shift else 0.0)
     if survey.keeps_heights and not survey.has_map_heights:
         frame = require(survey.frame)

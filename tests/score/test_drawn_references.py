@@ -53,6 +53,15 @@ def test_the_limits_of_a_reference_are_its_own(tmp_path, site, reference):
     assert_right(judge_reference(site, tmp_path, reference)[0])
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("has_cell_tops", [True, False])
+def test_a_raster_with_cells_of_1_m_shows_centimetres(tmp_path, has_cell_tops):
+    outcome, facts, _ = judge_reference(TOWN, tmp_path, replace(CLOUD, is_raster=True, has_cell_tops=has_cell_tops))
+    assert_right(outcome)
+    found = facts.score.registration
+    assert max(found.east_m.sigma, found.north_m.sigma, found.up_m.sigma) < 0.08
+
+
 def test_a_coarse_model_under_a_closed_wood_is_terrain():
     rng = np.random.default_rng(0)
     places = rng.uniform(-60.0, 60.0, (8000, 2))

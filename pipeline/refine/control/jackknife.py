@@ -28,7 +28,7 @@ def estimate_covariance(places: Floats, pulls: Floats, residuals: Floats, gain: 
     """(f, f) what the observations at places (m, 2+) add to the covariance of some figures of a least-squares fit.
 
     `pulls` (m, k) is their design for unknowns whose normal matrix is the identity, and `gain` (k, f) turns these into
-    the figures. The `residuals` (m,) are in sigmas. Points, blocks or sectors may be independent: the worst case counts.
+    the figures. The `residuals` (m,) are in sigmas. Errors may be shared by blocks or sectors; the worst case counts.
     """
     by_point = (pulls * residuals[:, None]) @ gain
     of_points = by_point.T @ by_point

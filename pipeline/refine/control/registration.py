@@ -5,12 +5,15 @@ It moves nothing. The score, the tie to a reference and the changes between two 
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 import numpy as np
 from scipy.linalg import eigh
 from scipy.spatial.transform import Rotation
 
+from epitransfer.pipeline.core.facts import Estimate
 from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.datum import height_jacobian
 from epitransfer.pipeline.core.geometry.robust_fit import fit_most, geman_mcclure
@@ -47,6 +50,7 @@ USUAL_LIDAR_M = 0.05
 """Sigma of the heights of airborne LiDAR."""
 
 _IN_PLAN, _IN_HEIGHT = [EAST, NORTH, TURN, SCALE], [UP, ABOUT_EAST, ABOUT_NORTH]
+_TILTS = [ABOUT_EAST, ABOUT_NORTH]
 _MOST_TURN_RAD = 0.1
 # While planes and edges are searched, what they do not show moves the points by about so many steps of the search.
 _HELD_STEPS = 2.0
@@ -110,22 +114,34 @@ class Registration:
     is_on_terrain: bool = False  # whether the points are the open ground over a terrain model
     # (m,) by how much the survey may lie beside what the photos show at `measured_rows`, beyond `height_bias_m`
     unseen_m: Floats | float = 0.0
-    lift_m: float = 0.0  # of all these places by the tops of cells. `similarity` is free of it, and `shift_m` is not
-    lift_sigma_m: float = 0.0  # of what else they share, such as grass
+    # Of all these places by the tops of cells on slopes, m. `similarity` is free of it, and `shift_m` is not
+    lift: Estimate = field(default_factory=lambda: Estimate(value=0.0, sigma=0.0))
+    unknown_lift_m: float = 0.0  # the sigma of what else they share, such as grass
 
     @property
     def height_bias_m(self) -> float:
         """By how much the whole survey, as it is, may lie beside what the photos show."""
-        return float(np.hypot(self.lift_m, self.lift_sigma_m))
+        return math.hypot(self.lift.value, self.lift.sigma, self.unknown_lift_m)
 
     def measure_height(self) -> tuple[float, float]:
-        """How far the compared ground lies above the survey, and its sigma without `lift_sigma_m`, m."""
+        """How far the compared ground lies above the survey, and its sigma without `unknown_lift_m`, m."""
         if self.is_held:
             # On a slope, a free place would leave the height open too.
-            return float(self.shift_m[UP] + self.lift_m), float(np.sqrt(self.shift_covariance[UP, UP]))
+            sigma_m = math.sqrt(self.shift_covariance[UP, UP] + self.lift.sigma**2)
+            return float(self.shift_m[UP] + self.lift.value), sigma_m
         at_ground = np.zeros(N_SIMILARITY)
         at_ground[[UP, SCALE]] = 1.0, self.ground_m
         return float(at_ground @ self.similarity), float(np.sqrt(at_ground @ self.covariance @ at_ground))
+
+
+class _Equations(NamedTuple):
+    """Those of the last round of a fit; see `_linearise` and `_solve`."""
+
+    places: Floats  # (m, 3) of the first rows; the forms give any further ones
+    design: Floats
+    residuals: Floats
+    now: Floats
+    expected: Floats
 
 
 def find_own_covariances(sights: Floats, sigma_local_m: Floats) -> Floats:
@@ -285,26 +301,20 @@ def _fit_planes(
         design = np.hstack([design, design[:, _IN_PLAN] * unknown[_IN_PLAN]])
         held, of_held = _solve_near(design, residuals, before, expected, held_sigma, predicted, shown)
 
-    # 5. Free what was held, and add the errors that no number of points averages out.
-    on_ground = found.unchanged & is_level
+    # 5. Free what was held, and take out the lift by the tops of cells.
     rise_m = _measure_cell_rise(surface, found)
-    figures = _list_figures(around_m[is_level], rise_m[is_level], design.shape[1])
-    used = moved[found.unchanged | found.under_edge]
-    step = _find_step(design, residuals, before, expected, unknown)[0]
-    values = np.append(before, 0.0) + figures @ step
-    of_values = _estimate_figures(used, design, residuals, step, figures, surface, forms)
-    similarity, of_similarity = values[:_TOPS], of_values[:_TOPS, :_TOPS]
-    # Where the plants are, the map may be bent more than on its open ground.
-    is_covered = found.covered & ~found.on_wall
-    bend_m = found.trend_m + left_m - found.above_m
-    shared_m = measure_shared_error(moved[is_level], (left_m + values[_TOPS] * rise_m)[is_level])
-    of_similarity += np.diag(_measure_distortion(around_m[is_covered], bend_m[is_covered], shared_m, radius_m) ** 2)
+    equations = _Equations(moved[found.unchanged | found.under_edge], design, residuals, before, expected)
+    similarity, of_similarity, tops = _fit_freely(
+        surface, equations, forms, _fit_lift(around_m[is_level], rise_m[is_level])
+    )
+
+    # 6. Add the errors that no number of points averages out.
+    shared_m = measure_shared_error(moved[is_level], (left_m + tops.value * rise_m)[is_level])
+    of_similarity += np.diag(_measure_distortion(around_m, found, left_m, shared_m) ** 2)
     of_similarity[UP, UP] += (_LIFT_SHARE * scatter_m) ** 2
-    tops_share = min(float(np.hypot(values[_TOPS], np.sqrt(of_values[_TOPS, _TOPS]))), 1.0)
-    bias_m = np.hypot(tops_share * found.of_survey.top_m, found.of_survey.hidden_m)[on_ground]
-    of_similarity[_IN_HEIGHT[1:], _IN_HEIGHT[1:]] += _fit_lift(around_m[on_ground], bias_m)[1:] ** 2
-    # What a fine terrain model hides is the grass, which `register_ground` allows for.
-    is_fine_terrain = surface.is_terrain and not is_coarse(surface.spacing_m, surface.distance_m)
+    on_ground = found.unchanged & is_level
+    unknown_m, tilt_rad = _measure_bias(surface, around_m[on_ground], found.of_survey.take(on_ground), tops)
+    of_similarity[_TILTS, _TILTS] += tilt_rad**2
     of_rivals = _spread_of_rivals(surface.find_rivals(moved[~found.on_wall]), found.upward[is_level])
     of_similarity[:3, :3] += of_rivals
     rows, outlier_share = _select_measured(surface, moved, found)
@@ -332,8 +342,8 @@ def _fit_planes(
         within_m=above_m[rows],
         of_survey=found.of_survey.take(rows),
         unseen_m=np.hypot(top_m[rows] - top_m[on_ground].mean(), LOW_PLANTS_M * surface.has_cell_tops),
-        lift_m=float(values[_TOPS] * rise_m[is_level].mean()),
-        lift_sigma_m=float(np.hypot(0.0 if is_fine_terrain else bias_m.mean(), by_plants_m)),
+        lift=Estimate(value=tops.value * rise_m[is_level].mean(), sigma=tops.sigma * rise_m[is_level].mean()),
+        unknown_lift_m=float(np.hypot(unknown_m, by_plants_m)),
         upward=found.upward[rows],
         is_held=predicted is not None,
         is_on_terrain=surface.is_terrain,
@@ -350,44 +360,58 @@ def _fit_lift(around_m: Floats, heights_m: Floats) -> Floats:
     return np.asarray(np.linalg.lstsq(height_jacobian(around_m)[:, _IN_HEIGHT], heights_m)[0], np.float64)
 
 
-def _list_figures(around_m: Floats, rise_m: Floats, unknowns: int) -> Floats:
-    """(8, unknowns) from the fit to the similarity without the lift by the tops of cells, and to their factor."""
-    figures = np.eye(_TOPS + 1, unknowns)
-    figures[_IN_HEIGHT, _TOPS] = _fit_lift(around_m, rise_m)
-    return figures
+def _fit_freely(
+    surface: ReferenceSurface, equations: _Equations, forms: FormFit | None, lift: Floats
+) -> tuple[Floats, Floats, Estimate]:
+    """The similarity (7,) with its covariance, and the factor of the tops of cells, which cause this `lift` (3,)."""
+    places, design, residuals, now, expected = equations
+    sigma = _list_unknown(surface)
+    step = _find_step(design, residuals, now, expected, sigma)[0]
+    figures = np.eye(_TOPS + 1, len(step))
+    figures[_IN_HEIGHT, _TOPS] = lift
+    values = figures @ step
 
-
-def _estimate_figures(
-    places: Floats, design: Floats, residuals: Floats, step: Floats, figures: Floats, surface: ReferenceSurface,
-    forms: FormFit | None,
-) -> Floats:  # fmt: skip
-    """(f, f) the covariance of some figures (f, k) of a free fit. `places` (m, 3) belong to its first rows."""
-    weight = _weigh_priors(_list_unknown(surface), len(step))
+    weight = _weigh_priors(sigma, len(step))
     whiten = np.linalg.inv(np.linalg.cholesky(design.T @ design + np.diag(weight)))
+    gain = whiten @ figures.T
     of_points, of_forms = np.split(design @ whiten.T, [len(places)])
     left = (residuals - design @ step)[: len(places)]
-    gain = whiten @ figures.T
-    covariance = estimate_covariance(places, of_points, left, gain, surface.block_m)
     by_priors = gain.T @ whiten * np.sqrt(weight)
-    covariance += by_priors @ by_priors.T
+    covariance = estimate_covariance(places, of_points, left, gain, surface.block_m) + by_priors @ by_priors.T
     if forms:
         by_forms = gain.T @ of_forms.T @ design[len(places) :, :N_SIMILARITY]
-        # The forms are of the same points, so their errors add to those of the planes, and cancel none.
+        # The forms are of the same points as the planes. Errors that both share have up to twice the variance.
         covariance += 2.0 * by_forms @ forms.of_blocks @ by_forms.T
-    return covariance
+    tops = Estimate(value=values[_TOPS], sigma=np.sqrt(covariance[_TOPS, _TOPS]))
+    return now + values[:N_SIMILARITY], covariance[:N_SIMILARITY, :N_SIMILARITY], tops
 
 
-def _measure_distortion(around_m: Floats, bend_m: Floats, shared_m: float, radius_m: float) -> Floats:
+def _measure_distortion(around_m: Floats, found: SurfaceComparison, left_m: Floats, shared_m: float) -> Floats:
     """(7,) by how much the similarity of all points (n, 3) may differ from that of the measured ones.
 
-    The measured heights share errors of a sigma `shared_m`. `bend_m` (n,) carries their trend to all points.
+    The fit leaves the heights `left_m` (n,), and neighbours share errors with a sigma of `shared_m`.
     """
-    terms = np.column_stack(quadratic_terms(*around_m[:, :2].T))
+    radius_m = np.linalg.norm(around_m[:, :2].std(axis=0))
+    # Where the plants are, the map may be bent more than on its open ground.
+    rows = found.covered & ~found.on_wall
+    bend_m = (found.trend_m + left_m - found.above_m)[rows]
+    terms = np.column_stack(quadratic_terms(*around_m[rows, :2].T))
     dome_m = measure_spread(terms @ np.linalg.lstsq(terms, bend_m)[0])
     sigma = np.zeros(N_SIMILARITY)
     sigma[_IN_PLAN] = _ASIDE_SHARE * max(shared_m, dome_m) / np.array([1.0, 1.0, radius_m, radius_m])
-    sigma[_IN_HEIGHT] = np.abs(_fit_lift(around_m, bend_m))
+    sigma[_IN_HEIGHT] = np.abs(_fit_lift(around_m[rows], bend_m))
     return sigma
+
+
+def _measure_bias(
+    surface: ReferenceSurface, around_m: Floats, errors: SurveyErrors, tops: Estimate
+) -> tuple[float, Floats]:
+    """The sigmas by which the survey's resolution lifts all of some points (m, 3), m, and tilts them, (2,) rad."""
+    tops_share = min(np.hypot(tops.value, tops.sigma), 1.0)
+    bias_m = np.hypot(tops_share * errors.top_m, errors.hidden_m)
+    # What a fine terrain model hides is the grass, which `register_ground` allows for.
+    is_fine_terrain = surface.is_terrain and not is_coarse(surface.spacing_m, surface.distance_m)
+    return 0.0 if is_fine_terrain else float(bias_m.mean()), _fit_lift(around_m, bias_m)[1:]
 
 
 def _select_measured(surface: ReferenceSurface, points: Floats, found: SurfaceComparison) -> tuple[Ints, float]:
@@ -565,7 +589,7 @@ def _solve_near(
         return free, covariance
     free_sigma = np.sqrt(np.diag(covariance))
     is_free = np.abs(free) > OUTLIER_SIGMAS * np.hypot(free_sigma, predicted)
-    for both in ([EAST, NORTH], [ABOUT_EAST, ABOUT_NORTH]):
+    for both in ([EAST, NORTH], _TILTS):
         is_free[both] = is_free[both].any()
     is_free |= free_sigma < shown
     is_free[UP] = True

@@ -81,5 +81,5 @@ def register_ground(
     if fit is None or not (fit.fits or ground.is_tight) or not len(fit.measured_rows):
         return None
     # Photos show the top of the grass, and the laser the soil. Uneven grass is also higher.
-    bias_m = math.hypot(LOW_PLANTS_M, ground.scatter_m, fit.lift_sigma_m)
-    return replace(fit, lift_sigma_m=bias_m, fits=True, unseen_m=LOW_PLANTS_M)
+    bias_m = math.hypot(LOW_PLANTS_M, ground.scatter_m, fit.unknown_lift_m)
+    return replace(fit, unknown_lift_m=bias_m, fits=True, unseen_m=LOW_PLANTS_M)

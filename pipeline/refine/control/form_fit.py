@@ -39,7 +39,7 @@ class FormFit:
 
     similarity: Floats  # (7,)
     covariance: Floats  # (7, 7)
-    of_blocks: Floats  # (7, 7) the part of it that the residuals show
+    beside_planes: Floats  # (7, 7) the same in a fit with planes, whose residuals show how the map is distorted
     likeness: float  # see `measure_likeness`
     growth_m: float  # by which rough places are higher still
 
@@ -91,9 +91,14 @@ def fit_forms(surface: ReferenceSurface, points: Floats, middle_m: Floats) -> Fo
     pulls = sum_by_group(design * (weight * off_m)[:, None], block)
     inverse = np.linalg.inv(agreed)[:N_SIMILARITY]
     of_blocks = inverse @ (pulls.T @ pulls + prior) @ inverse.T
-    covariance = of_blocks + np.diag((_BIAS_SHARE * surface.spacing_m * per_metre) ** 2)
+    of_bias = (_BIAS_SHARE * surface.spacing_m * per_metre) ** 2
+    covariance = of_blocks + np.diag(of_bias)
+    # The planes are of the same points, and errors that both share have up to twice the variance.
+    beside_planes = 2.0 * of_blocks
+    # A laser enters each crown, which no residual tells from a scale.
+    beside_planes[-1, -1] += of_bias[-1]
     likeness = measure_likeness(moved[is_covered], above_m[is_covered], surface.step_m)
-    return FormFit(found[:N_SIMILARITY], covariance, of_blocks, likeness, GROWTH_M * found[-1])
+    return FormFit(found[:N_SIMILARITY], covariance, beside_planes, likeness, GROWTH_M * found[-1])
 
 
 def _list_doming(around_m: Floats) -> Floats:

@@ -80,6 +80,8 @@ _LIFT_SHARE = 0.08
 # Where heights share errors, the plan is distorted too. Shift, turn and scale then depend on which points count: each
 # moves them by this share of these errors. Measured on rendered flights over real tiles.
 _ASIDE_SHARE = 0.7
+# Such errors also hide a tilt, which moves the points by this share of them. Likewise.
+_TILT_SHARE = 0.25
 # The column of `_linearise` for the tops of cells. Its factor is 1 if cells hold their highest return, and 0 for means.
 _TOPS = N_SIMILARITY
 
@@ -380,8 +382,7 @@ def _fit_freely(
     covariance = estimate_covariance(places, of_points, left, gain, surface.block_m) + by_priors @ by_priors.T
     if forms:
         by_forms = gain.T @ of_forms.T @ design[len(places) :, :N_SIMILARITY]
-        # The forms are of the same points as the planes. Errors that both share have up to twice the variance.
-        covariance += 2.0 * by_forms @ forms.of_blocks @ by_forms.T
+        covariance += by_forms @ forms.beside_planes @ by_forms.T
     tops = Estimate(value=values[_TOPS], sigma=np.sqrt(covariance[_TOPS, _TOPS]))
     return now + values[:N_SIMILARITY], covariance[:N_SIMILARITY, :N_SIMILARITY], tops
 
@@ -399,7 +400,8 @@ def _measure_distortion(around_m: Floats, found: SurfaceComparison, left_m: Floa
     dome_m = measure_spread(terms @ np.linalg.lstsq(terms, bend_m)[0])
     sigma = np.zeros(N_SIMILARITY)
     sigma[_IN_PLAN] = _ASIDE_SHARE * max(shared_m, dome_m) / np.array([1.0, 1.0, radius_m, radius_m])
-    sigma[_IN_HEIGHT] = np.abs(_fit_lift(around_m[rows], bend_m))
+    sigma[_TILTS] = _TILT_SHARE * shared_m / radius_m
+    sigma[_IN_HEIGHT] = np.hypot(sigma[_IN_HEIGHT], _fit_lift(around_m[rows], bend_m))
     return sigma
 
 

@@ -115,18 +115,19 @@ class DepthView(NamedTuple):
 
 
 def measure_whole_error(by_fit: DepthView, by_log: DepthView | None, *, has_scale: bool, has_lens: bool) -> ScoreFacts:
-    """From the registered cameras, unless the logged ones are known much better; no figure if neither shows it.
+    """From the registered cameras or the logged ones, whichever are known better; no figure if neither shows it.
 
     The registered ones show it if the survey gives the scale, and the focal length is known.
     """
-    if by_log:
+    is_shown = has_scale and has_lens
+    # Otherwise their sigma is only a prediction, which a measurement must clearly beat.
+    rival_sigma = by_fit.common_sigma if is_shown else _NEGLIGIBLE * by_fit.common_sigma
+    if by_log and by_log.common_sigma < rival_sigma:
         gap = abs(by_log.common - by_fit.common)
-        rival_sigma = min(by_fit.common_sigma, np.nanmedian(by_log.rays.sigma))
-        if gap > OUTLIER_SIGMAS * np.hypot(by_log.common_sigma, by_fit.common_sigma):
-            # The heights or the focal length are wrong, and a survey from above cannot tell which.
-            by_fit = by_fit._replace(common_sigma=gap)
-        elif by_log.common_sigma < _NEGLIGIBLE * rival_sigma:
+        if gap < SIGNIFICANT_SIGMAS * np.hypot(by_log.common_sigma, by_fit.common_sigma):
             return by_log.measure(Basis.DELIVERED)
+        # The heights or the focal length are wrong, and a survey from above cannot tell which.
+        by_fit = by_fit._replace(common_sigma=gap)
     facts = ScoreFacts(shared_depth_sigma=by_fit.common_sigma)
-    is_significant = abs(by_fit.common) > SIGNIFICANT_SIGMAS * by_fit.common_sigma
-    return facts | by_fit.measure(Basis.REGISTERED) if has_scale and (has_lens or is_significant) else facts
+    is_significant = has_scale and abs(by_fit.common) > SIGNIFICANT_SIGMAS * by_fit.common_sigma
+    return facts | by_fit.measure(Basis.REGISTERED) if is_shown or is_significant else facts

@@ -27,10 +27,10 @@ def test_a_camera_returns_to_where_it_was_before_the_map_was_moved():
     assert placed.rotation == pytest.approx(true.rotation)
 
 
-def view(common, sigma, predicted=0.04):
+def view(common, sigma):
     error = common + np.random.default_rng(0).normal(0.0, NOISE, COUNT)
     zeros = dict.fromkeys(RayErrors._fields, np.zeros(COUNT))
-    return DepthView(RayErrors(**zeros | {"error": error, "sigma": np.full(COUNT, predicted)}), sigma)
+    return DepthView(RayErrors(**zeros | {"error": error, "sigma": np.full(COUNT, NOISE)}), sigma)
 
 
 def test_two_of_three_true_errors_lie_within_the_sigma():
@@ -58,3 +58,8 @@ def test_the_sigma_spans_both_if_rtk_and_the_lens_contradict_each_other():
     facts = measure_whole_error(view(0.0, 0.003), view(0.02, 0.001), has_scale=True, has_lens=True)
     assert facts.depth.measured == pytest.approx(NOISE, rel=0.15)
     assert facts.depth_sigma == pytest.approx(0.02, rel=0.1)
+
+
+def test_rough_positions_do_not_widen_the_sigma_however_far_off_they_are():
+    facts = measure_whole_error(view(0.01, 0.002), view(0.2, 0.03), has_scale=True, has_lens=True)
+    assert (facts.depth_basis, facts.depth_sigma) == ("registered", pytest.approx(0.002, rel=0.1))

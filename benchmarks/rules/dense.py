@@ -16,6 +16,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 import pyarrow as pa
+from scipy.spatial.transform import Rotation
 
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.flights.kitti_scans import UNITS_PER_M
@@ -32,6 +33,7 @@ from epitransfer.pipeline.depth.pair_depth import orient_pair
 from epitransfer.pipeline.products.stereo.options import DenseOptions
 from epitransfer.pipeline.products.stereo.pair_map import PairDepthMap, compute_pair_map
 from tests.support.flights import write_small_flight
+from tests.support.scenes.park import FOCAL_PX, Park
 from tests.support.scenes.suburb import Plant, build_suburb, list_cameras, name_inputs, write_suburb
 
 _KITTI_PHOTOS = slice(20, 32)
@@ -180,6 +182,26 @@ def _measure_suburb(seed: str, options: DenseOptions, folder: Path) -> Figures:
     return {"CPU s": cpu_s, "m² of plants with a point": len(squares), "points over 2 m off": is_off.sum()}
 
 
+def _measure_sheds(rib_m: str, options: DenseOptions, folder: Path) -> Figures:
+    """The pixels that show a shed, in the maps of a park."""
+    park = replace(Park.from_seed(5), rib_m=float(rib_m))
+    inputs = [] if (folder / "camera.yaml").exists() else park.write(folder)
+    run, _cpu_s = _run_dense([*map(str, inputs)], 720, options, folder)
+    poses = np.loadtxt(folder / "poses.csv", delimiter=",", skiprows=1, usecols=range(1, 8))
+    errors = []
+    for number, pose in enumerate(poses):
+        depth_m, sigma_m = read_depth_map(run / "dense" / "depth" / f"{number}.tif")
+        v, u = np.indices(depth_m.shape) - (np.reshape(depth_m.shape, (2, 1, 1)) - 1) / 2
+        turn = Rotation.from_quat(pose[3:]).as_matrix()
+        hit, kind = park.cast(pose[:3], np.dstack([u, v, np.full_like(u, FOCAL_PX)]) @ turn.T)
+        errors.append(np.array([np.abs(depth_m - (hit - pose[:3]) @ turn[:, 2]), sigma_m])[:, kind == 2])
+    error_m, sigma_m = np.hstack(errors)
+    return {
+        "beyond three sigma %": 100.0 * np.mean(error_m > 3.0 * sigma_m),
+        "within 0.5 m %": 100.0 * np.mean(error_m < 0.5),
+    }
+
+
 def _measure_horizon(_: str, options: DenseOptions, folder: Path) -> Figures:
     """Six photos of the example, which look ahead."""
     flight = folder / "flight"
@@ -208,6 +230,8 @@ _EDGES, _SIDES = "`art`, the town, 7 pairs", ["wrong, roof's side %", "wrong, gr
 _STREET = "10 photos of `lund`"
 _SURVEY, _OVERLAP = "rendered survey of 85/75 %", "`sheffield`, 60 photos of `seneca`, rendered surveys"
 _SAVED = {_SURVEY: ["CPU s", "walls with a point %", "poles with a point %"]}
+_PLAIN_SHEDS, _RIBBED_SHEDS = "rendered plain sheds", "rendered ribbed sheds"
+_ROOFS, _BEYOND = "other rendered roofs, 12 photos of `chia`", ["beyond three sigma %"]
 _HALF = "the 12 pairs of this table"
 
 SUITE = Suite(
@@ -221,6 +245,8 @@ SUITE = Suite(
         _TOWN: Trial(["town"], _measure_town),
         _SURVEY: Trial(["survey"], _measure_survey),
         _SUBURB: Trial(["10"], _measure_suburb),
+        _PLAIN_SHEDS: Trial(["inf"], _measure_sheds),
+        _RIBBED_SHEDS: Trial(["0.7"], _measure_sheds),
         _HORIZON: Trial(["example"], _measure_horizon),
         _CLEAR: Trial(["clear"], _measure_generated),
         _CLOUDS: Trial(["clouds"], _measure_generated),
@@ -250,12 +276,14 @@ SUITE = Suite(
         "foreshortening": Evidence("the town, `chia`", {_TOWN: ["walls with a point %"]}),
         "match_sigma_px": Evidence("not recorded", {_KITTI: ["AbsRel"]}),
         "guess_growth": Evidence("not recorded", {_PLAIN: ["in two sigma %"]}),
+        "plain_square_px": Evidence(_ROOFS, {_PLAIN_SHEDS: _BEYOND}),
         "unmatched_share": Evidence(_HALF, {_MOVING: ["beyond two sigma %"]}),
         "infinity_px": Evidence("the horizon", {_HORIZON: ["pixels of sky with a depth"]}),
         "sky_radius": Evidence("not recorded", {_CLEAR: ["sky with a depth %"]}),
         "sky_agreement": Evidence("`lund`, `orbit`, rendered orbits", {_STREET: ["taken for sky %"]}),
         "room_m": Evidence("not tuned", {_ETH3D: [*_BAD, "filled %"]}),
         "edge_search": Evidence(_EDGES, {_TOWN: _SIDES, _MIDDLEBURY: _BAD}),
+        "far_reach_px": Evidence(_ROOFS, {_PLAIN_SHEDS: ["within 0.5 m %"]}),
         "snap_radius_px": Evidence(_EDGES, {_TOWN: _SIDES, _MIDDLEBURY: _BAD}),
         "far_px": Evidence("not recorded", {_KITTI: ["AbsRel"]}),
         "hidden_gap_px": Evidence("the town, `kitti`", {_TOWN: ["wrong, walls %"]}),
@@ -265,5 +293,6 @@ SUITE = Suite(
         ),
         "foliage_sigma": Evidence(_WOODS, {_SUBURB: _PLANTS}),
         "foliage_patch": Evidence(_WOODS, {_SUBURB: _PLANTS}),
+        "rival_reach": Evidence(_ROOFS, {_RIBBED_SHEDS: _BEYOND}),
     },
 )

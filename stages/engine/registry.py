@@ -153,7 +153,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        18,
+        19,
         DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "ghosts", "images"),
         ("dense",),
@@ -166,7 +166,7 @@ _STAGES = (
     ),
     Stage(
         "surface",
-        9,
+        10,
         SurfaceConfig,
         ("points", *_BESIDE_POINTS),
         (PRODUCTS["surface"],),

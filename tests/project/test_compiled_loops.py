@@ -37,6 +37,8 @@ from epitransfer.pipeline.products.rasters.sight import Obstacles
 from epitransfer.pipeline.products.stereo.completion import complete_depths
 from epitransfer.pipeline.products.stereo.consistency import RawDepths, check_depths
 from epitransfer.pipeline.products.stereo.drawing import LentMap, draw_maps
+from epitransfer.pipeline.products.stereo.options import DENSE_OPTIONS
+from epitransfer.pipeline.products.stereo.rivals import measure_rivals
 from epitransfer.pipeline.products.stereo.sweep import GreyView, search_depths
 from epitransfer.pipeline.products.stereo.views import PinholeView
 from epitransfer.pipeline.score.lidar_depth import HeightField
@@ -103,6 +105,7 @@ def search_densely():
     checked = check_depths(views[0], raw, [(views[1], other)], 200.0)
     whole = complete_depths(ref, raw, checked, [(views[1], other)], np.array([0.0, -1.0, 0.0]))
     whole.resample(views[0], np.zeros_like(checked.sigma))
+    measure_rivals(ref, [src], whole.inverse, replace(DENSE_OPTIONS, rival_reach=1.0))
     draw_maps(views[1], [LentMap(views[0], checked.inverse, checked.sigma)])
 
 

@@ -116,6 +116,9 @@ def build_overview(points: PointDataset, grid: Grid, maps: Sequence[DepthMap], e
     height_m, added_m = fill_surface(np.fmin(measured_m, guess_m), grid.cell * unit_m)
     eye_m = unit_m * find_eye_height(maps)
     crown_m, sigma_crown_m = fill_crowns(grid.cell * unit_m, eye_m, height_m, measured_m, ray_m, failures)
+    local_m, common_m = (fill_gaps(layer)[0] for layer in sigmas_m)
+    # A crown is no surer than the points from which it is estimated.
+    sigma_crown_m = np.maximum(sigma_crown_m, local_m)
     if (is_crown := np.isfinite(crown_m)).any():
         known_m = np.fmin(measured_m, guess_m)
         is_point = known_m > crown_m - sigma_crown_m
@@ -123,7 +126,6 @@ def build_overview(points: PointDataset, grid: Grid, maps: Sequence[DepthMap], e
         added_m = np.fmax(added_m, sigma_crown_m)
     if eyes:
         ray_m = find_lowest_rays_m(points, eyes, grid, height_m, work)
-    local_m, common_m = (fill_gaps(layer)[0] for layer in sigmas_m)
     local_m = np.hypot(local_m, added_m)
     return np.array([height_m, local_m, common_m, floor_m, inside, guess_m, ray_m, crown_m, sigma_crown_m], np.float32)
 

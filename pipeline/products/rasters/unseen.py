@@ -111,7 +111,7 @@ class _Sight:
     window: Grid
     lowest_ray: Singles  # (rows, columns); infinite without one
     cells: Ints  # (n,) those without points in which it has a depth
-    heights: Floats  # (2, n) the highest there, and within what another map would agree
+    heights: Floats  # (3, n) the highest there, within what another map would agree, and its local sigma
     unmatched: Ints  # the cells behind its pixels with texture but no match
     leans: Singles  # (2, m) from these back to the photo: east and north for each unit of height
 
@@ -137,8 +137,14 @@ def survey_gaps(grid: Grid, measured: AnyArray, maps: Sequence[DepthMap], work: 
         failures.reshape(3, -1)[:, sight.unmatched] += np.insert(sight.leans, 0, 1.0, axis=0)
     # Nothing reaches above the cameras.
     lowest_ray[np.isinf(lowest_ray)] = find_eye_height(maps)
-    agreed, ceiling = _agree(grid, np.concatenate(cells), *np.hstack(heights))
-    return np.array([np.fmin(lowest_ray, ceiling), agreed, *failures])
+    cell = np.concatenate(cells)
+    height, same, sigma = np.hstack(heights)
+    is_fair = np.isfinite(same)
+    agreed, sure = _agree(grid, cell[is_fair], height[is_fair], same[is_fair])
+    # Maps guess alike, so their agreement lowers no sigma. Those that doubt, or guess otherwise, count as well.
+    variance = np.bincount(cell, sigma**2 + (height - agreed.flat[cell]) ** 2)[sure] / np.bincount(cell)[sure]
+    lowest_ray.flat[sure] = np.fmin(lowest_ray.flat[sure], agreed.flat[sure] + 2.0 * np.sqrt(variance))
+    return np.array([lowest_ray, agreed, *failures])
 
 
 def _count_bough_cells(cell_m: float) -> int:
@@ -216,6 +222,7 @@ class _Depths:
 
     depth_m: Singles
     shares: Singles  # its sigma, as a share of it
+    local: Singles  # the same without the errors of poses and lenses, if that is known
     is_fair: Bools  # no wild guess. Much of each sigma comes from poses and lens
     stride: int
     size: tuple[int, int]  # width and height of the whole map
@@ -227,12 +234,13 @@ class _Depths:
         depth_m = np.ascontiguousarray(whole_m[::stride, ::stride])
         shares = sigma_m[::stride, ::stride] / depth_m
         is_fair = shares < math.hypot(_quantile(shares[np.isfinite(shares)], 0.25), _GUESS_SIGMA)
-        return cls(depth_m, shares, is_fair, stride, (whole_m.shape[1], whole_m.shape[0]))
+        return cls(depth_m, shares, shares, is_fair, stride, (whole_m.shape[1], whole_m.shape[0]))
 
     def without_drawn(self, local: Path) -> _Depths:
         """Depths that are drawn from other maps would count these twice."""
-        is_own = np.isfinite(read_local_sigma(local, self.size[::-1])[:: self.stride, :: self.stride])
-        return replace(self, shares=np.where(is_own, self.shares, np.nan), is_fair=self.is_fair & is_own)
+        own = read_local_sigma(local, self.size[::-1])[:: self.stride, :: self.stride]
+        is_own = np.isfinite(own)
+        return replace(self, shares=np.where(is_own, self.shares, np.nan), local=own, is_fair=self.is_fair & is_own)
 
 
 def _quantile(values: Singles, share: float) -> float:
@@ -279,7 +287,8 @@ def _look(grid: Grid, measured: Singles, depth_map: DepthMap) -> _Sight:
     # Earlier versions wrote no local sigmas, and drew nothing.
     if depth_map.local and depth_map.local.exists():
         depths = depths.without_drawn(depth_map.local)
-    fair, shares = np.flatnonzero(depths.is_fair), depths.shares
+    shares = depths.shares
+    known = np.flatnonzero(shares < _UNMATCHED_SIGMA)
     all_sights = np.array([(axis * depths.depth_m).ravel() for axis in _find_rays(photo, depths)])
 
     def locate(sights: Singles) -> tuple[Ints, Bools]:
@@ -292,17 +301,20 @@ def _look(grid: Grid, measured: Singles, depth_map: DepthMap) -> _Sight:
     failed = failed[:, on_grid][:, first]
     # A level ray counts as one at 45 degrees.
     leans = -failed[:2] / np.maximum(-failed[2], np.hypot(*failed[:2]))
-    cell, on_grid = locate(all_sights.take(fair, axis=1))
-    sights, shares = all_sights.take(fair[on_grid], axis=1), shares.take(fair[on_grid])
+    cell, on_grid = locate(all_sights.take(known, axis=1))
+    known = known[on_grid]
+    sights, shares, is_fair = all_sights.take(known, axis=1), shares.take(known), depths.is_fair.take(known)
     height, same = photo.centre[2] + sights[2], _SAME_SHARE * np.sqrt(np.square(sights).sum(axis=0))
     off = np.abs(height - measured.take(cell))
-    is_firm = off < same
+    is_firm = is_fair & (off < same)
     is_firm &= shares < _USUAL_SIGMAS * _quantile(shares[is_firm], 0.5)
     gaps = np.flatnonzero(np.isnan(off))
-    gaps = gaps[np.argsort(-height[gaps])]
+    gaps = gaps[np.lexsort([-height[gaps], ~is_fair[gaps]])]
     top = gaps[np.unique(cell[gaps], return_index=True)[1]]
+    sigma = np.abs(sights[2, top]) * depths.local.take(known[top])
+    guesses = np.array([height[top], np.where(is_fair[top], same[top], np.nan), sigma])
     window, lowest_ray = _find_lowest_rays(grid, photo.centre, sights.compress(is_firm, axis=1))
-    return _Sight(window, lowest_ray, cell[top], np.array([height[top], same[top]]), unmatched, leans)
+    return _Sight(window, lowest_ray, cell[top], guesses, unmatched, leans)
 
 
 def _find_lowest_rays(grid: Grid, eye: Floats, sights: Singles) -> tuple[Grid, Singles]:
@@ -319,14 +331,14 @@ def _find_lowest_rays(grid: Grid, eye: Floats, sights: Singles) -> tuple[Grid, S
     return window, drops + np.float32(eye[2])
 
 
-def _agree(grid: Grid, cells: Ints, heights: Floats, same: Floats) -> Singles:
-    """(2, rows, columns) the middle of the most heights that agree in each cell, if these are at least two; else NaN.
+def _agree(grid: Grid, cells: Ints, heights: Floats, same: Floats) -> tuple[Singles, Ints]:
+    """The middle (rows, columns) of the most heights that agree in each cell, if these are at least two; else NaN.
 
-    The second layer is as a lowest ray, two sigmas above it. Only `_SURE_MAPS` that agree rule out anything higher.
+    Also gives the cells in which `_SURE_MAPS` agree.
     """
-    agreed, ceiling = found = np.full((2, *grid.shape), np.nan, np.float32)
+    agreed = np.full(grid.shape, np.nan, np.float32)
     if not len(cells):
-        return found
+        return agreed, cells
     # One line holds all cells, one after the other.
     line = cells * (np.ptp(heights) + 2.0 * same.max()) + heights
     order = np.argsort(line, kind="stable")
@@ -336,6 +348,4 @@ def _agree(grid: Grid, cells: Ints, heights: Floats, same: Floats) -> Singles:
     best = best[count[best] > 1]
     # The last of several values for a cell stays.
     agreed.flat[cells[best]] = 0.5 * (heights[best + (count[best] - 1) // 2] + heights[best + count[best] // 2])
-    sure = best[count[best] >= _SURE_MAPS]
-    ceiling.flat[cells[sure]] = agreed.flat[cells[sure]] + 0.5 * (heights[sure + count[sure] - 1] - heights[sure])
-    return found
+    return agreed, cells[count >= _SURE_MAPS]

@@ -200,6 +200,8 @@ def complete_depths(
     matches = _judge_matches(ref, raw, checked, others, options)
     covered, has_depth = (matches.rate > 0.0) & (ref.grey > 0), matches.measured & ~matches.at_infinity
     inverse, sigma, is_hidden = _guess_gaps(matches, ref.grey, options)
+    if others[1:] and options.plain_square_px:
+        sigma = np.maximum(sigma, _compare_with_search(matches, inverse, options.plain_square_px))
     sky = find_sky(photos, inverse[samples], has_depth[samples], up, options)
     # Where the photos cannot tell, infinity lies within three sigma.
     cannot_tell = enlarge_samples(sky.is_alike) | (matches.unmatched & ~matches.measured)
@@ -280,6 +282,18 @@ def _guess_gaps(matches: _Matches, grey: Bytes, options: DenseOptions) -> tuple[
     doubt = np.sqrt(((_GUESS_PX + options.guess_growth * gap_px) * step) ** 2 + spread**2)
     is_hidden = matches.textured & (spread > _SAME_PX * step) & (gap_px <= options.hidden_gap_px)
     return inverse, np.where(measured, matches.sigma, doubt), is_hidden
+
+
+def _compare_with_search(matches: _Matches, guess: Singles, side_px: int) -> Singles:
+    """How far the guesses in plain places lie from what the search has found, in the mean of a square; else 0.
+
+    The search knows at which depths a plain roof leaves its outline in the other photos. A guess knows only its rim.
+    """
+    is_plain = ~matches.measured & ~matches.textured & (matches.inverse > 0.0) & np.isfinite(guess)
+    square = side_px, side_px
+    total = cv2.blur(np.where(is_plain, matches.inverse - guess, f32(0)), square)
+    share = cv2.blur(is_plain.astype(f32), square)
+    return np.asarray(is_plain * np.abs(total) / np.maximum(share, 0.5), f32)
 
 
 def _interpolate_samples(samples: Singles, own: Singles, tolerance: Singles) -> AnyArray:

@@ -51,6 +51,7 @@ from epitransfer.pipeline.products.stereo.edges import ColourView, NearPhotos
 from epitransfer.pipeline.products.stereo.foliage import add_foliage, count_halvings, sweep_foliage
 from epitransfer.pipeline.products.stereo.options import DENSE_OPTIONS, DenseOptions
 from epitransfer.pipeline.products.stereo.regions import Region, average_blocks, choose_blocks
+from epitransfer.pipeline.products.stereo.rivals import measure_rivals
 from epitransfer.pipeline.products.stereo.sparse_ghosts import SparseGhosts
 from epitransfer.pipeline.products.stereo.sweep import GreyView, search_depths
 from epitransfer.pipeline.products.stereo.view_selection import ViewPlan
@@ -262,7 +263,9 @@ class DenseJob:
             checked = checked.without((part.is_overruled & (fine.inverse > 0.0)) | part.is_sky[::STRIDE, ::STRIDE])
         if not checked.inverse.any():
             return checked, CompleteDepths.unknown(view)
-        return checked, part.with_foliage(coarse) if coarse else part
+        part = part.with_foliage(coarse) if coarse else part
+        doubt = measure_rivals(photos.ref.photo, [one.photo for one in sources], part.inverse, self.options)
+        return _add_doubt(checked, part, doubt)
 
     def _write_map(self, plan: ViewPlan, checked: CheckedDepths, whole: CompleteDepths) -> None:
         """Also stores its points, and the shares of its pixels with a depth and with sky."""
@@ -314,13 +317,7 @@ class DenseJob:
         xyz_m = self.transform.crs_from_enu(centre[None]) + offsets_m @ self.transform.jacobian(centre).T
         doubt = np.zeros_like(checked.sigma)
         doubt[is_known] = self.ghosts.measure_doubt(xyz_m, depth_m)
-        if not doubt.any():
-            return checked, whole
-        is_refuted = np.isinf(doubt)
-        doubt[is_refuted] = 0.0
-        sample = np.ix_(*(np.arange(size) // STRIDE for size in whole.inverse.shape))
-        whole = replace(whole, inverse=whole.inverse * ~is_refuted[sample], sigma=np.hypot(whole.sigma, doubt[sample]))
-        return replace(checked, sigma=np.hypot(checked.sigma, doubt)).without(is_refuted), whole
+        return _add_doubt(checked, whole, doubt)
 
     def _save_points(self, name: str, points: AnyArray, filled: float, sky: float) -> None:
         self._save(name, "filled", (filled, sky))
@@ -389,6 +386,17 @@ class DenseJob:
     def _save(self, name: str, kind: str, record: object) -> None:
         with finished_file(self._file(name, kind), self.scratch) as path:
             write_record(path, record)
+
+
+def _add_doubt(checked: CheckedDepths, whole: CompleteDepths, doubt: Singles) -> tuple[CheckedDepths, CompleteDepths]:
+    """With a further sigma for each sample, as a share of its depth. An infinite one drops the sample."""
+    if not doubt.any():
+        return checked, whole
+    is_refuted = np.isinf(doubt)
+    doubt = np.where(is_refuted, 0.0, doubt)
+    sample = np.ix_(*(np.arange(size) // STRIDE for size in whole.inverse.shape))
+    whole = replace(whole, inverse=whole.inverse * ~is_refuted[sample], sigma=np.hypot(whole.sigma, doubt[sample]))
+    return replace(checked, sigma=np.hypot(checked.sigma, doubt)).without(is_refuted), whole
 
 
 def _tint(luminance: Bytes, small: Bytes) -> Bytes:

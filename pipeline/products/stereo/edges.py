@@ -87,13 +87,15 @@ def search_edges(
             [inverse, _spread_far(inverse, is_sure, colours, step, options), _look_behind(inverse, step)]
         )
         is_rival = [(cv2.absdiff(surface, inverse) > EDGE_PX * step) & (inverse > 0.0) for surface in surfaces[1:]]
+        if photos.sources[1:]:
+            is_rival[0] &= cv2.distanceTransform((~is_sure).view(np.uint8), cv2.DIST_L2, 3) < options.far_reach_px
         for surface, mask in zip(surfaces[1:], is_rival, strict=True):
             cv2.copyTo(inverse, (~mask).view(np.uint8), surface)
         supports = _rate_surfaces(sources, _as_words(colours), surfaces, is_rival, is_sure, step, options)
         found = _choose(surfaces, supports, colours, step, options) * (inverse > 0.0)
     if options.snap_radius_px:
         found = _snap_outlines(found, _as_words(colours), step, options)
-    doubt = _measure_doubt(found, inverse, step)
+    doubt = _measure_doubt(found, inverse, is_sure, step)
     if sources and is_hidden.any():
         found = found * ~_find_unsupported(sources, _as_words(colours), found, is_hidden, step, options)
     return found, doubt
@@ -110,11 +112,14 @@ def _find_unsupported(
     return asked & (cv2.blur(excess, (3, 3)) < 0.0)
 
 
-def _measure_doubt(found: Singles, before: Singles, step: float) -> Singles:
-    """Half the way to the other side of an edge. A pixel that has changed its side only has the depth of another."""
+def _measure_doubt(found: Singles, before: Singles, is_sure: Bools, step: float) -> Singles:
+    """Half the way to the other side of an edge. A pixel that has changed its side only has the depth of another.
+
+    A guess that has changed its side may as well have stayed: a plain roof fits the depth of the ground too.
+    """
     nearer, farther = cv2.dilate(found, _DOUBT_SQUARE) - found, found - _erode_known(found, _DOUBT_SQUARE)
     span = cv2.threshold(cv2.max(nearer, farther), EDGE_PX * step, 0.0, cv2.THRESH_TOZERO)[1]
-    moved = np.minimum(cv2.absdiff(found, before), f32(EDGE_PX * step))
+    moved = np.minimum(cv2.absdiff(found, before), np.where(is_sure, f32(EDGE_PX * step), _HUGE))
     return np.asarray(f32(0.5) * cv2.max(span, moved), f32)
 
 

@@ -12,6 +12,7 @@ from epitransfer.pipeline.products.stereo.drawing import LentMap, draw_maps
 from epitransfer.pipeline.products.stereo.edges import ColourView, NearPhotos
 from epitransfer.pipeline.products.stereo.foliage import sweep_foliage
 from epitransfer.pipeline.products.stereo.options import DENSE_OPTIONS
+from epitransfer.pipeline.products.stereo.rivals import measure_rivals
 from epitransfer.pipeline.products.stereo.sweep import GreyView, search_depths
 from epitransfer.pipeline.products.stereo.views import PinholeView, grid_pixels
 
@@ -45,4 +46,5 @@ def compile_checks() -> None:
     own, other = (ColourView.from_grey(one, checked.inverse) for one in (ref, src))
     complete_depths(ref, raw, checked, [(src.view, raw)], np.eye(3)[2], photos=NearPhotos(own, [other], seeds))
     draw_maps(ref.view, [LentMap(src.view, checked.inverse, checked.sigma)])
+    measure_rivals(ref, [src], raw.inverse, DENSE_OPTIONS)
     sweep_foliage(ref, [src], seeds, 0.0 * raw.samples[0], 0, DENSE_OPTIONS)

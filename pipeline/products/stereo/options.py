@@ -22,7 +22,7 @@ class ColourLimits(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class DenseOptions:
-    """The rules in the order of their steps: plan, search, walls, checks, completion, sky, edges and foliage."""
+    """The rules by their steps: plan, search, walls, checks, completion, sky, edges, foliage and rivals."""
 
     # A smooth place is searched only in this number of views, those that show it largest. That saves time.
     smooth_maps: float = rule(4.0, off=inf)
@@ -72,6 +72,8 @@ class DenseOptions:
     match_sigma_px: float = rule(0.6, off=inf)
     # The sigma of a guess grows by this parallax with each pixel from the nearest measured depth.
     guess_growth: float = rule(0.03, off=0.0)
+    # With several sources, the sigma of a plain guess reaches the mean depth that the search finds in such a square.
+    plain_square_px: int = rule(25, off=0)
     # An area gets a large sigma if this share of it has texture and yet no clear match.
     unmatched_share: float = rule(0.85, off=inf)
     # A place with less parallax, px, is at infinity. It stays empty, with all windows that overlap its own.
@@ -86,6 +88,8 @@ class DenseOptions:
     room_m: float = rule(10.0, off=0.0)
     # The surroundings of edges are searched again, each pixel with the sources that see it.
     edge_search: bool = rule(True, off=False)
+    # With several sources, a far surface spreads only this far into guesses. Else the ground floods plain roofs.
+    far_reach_px: float = rule(8.0, off=inf)
     # Outlines move to those of the photo, by a weighted median with this radius, px.
     snap_radius_px: int = rule(6, off=0)
     # With several sources, an unconfirmed depth with less parallax, px, stays empty: it may move with the camera.
@@ -100,6 +104,8 @@ class DenseOptions:
     foliage_sigma: float = rule(0.02, off=inf)
     # Coarse maps agree by chance on patches of up to this number of samples; two maps alone on twice as many.
     foliage_patch: int = rule(48, off=0)
+    # Other inverse depths within this share of a place's own widen its sigma if they fit the photos as well.
+    rival_reach: float = rule(0.35, off=0.0)
 
     # Limits within the plan.
     most_sources: int = 6  # Views in which one is searched
@@ -139,6 +145,11 @@ class DenseOptions:
     slope_cost: float = 0.15  # Of a change by one pixel of parallax, in scores
     edge_cost: float = 4.0  # Of an edge, in scores
     edge_contrast: float = 6.0  # This contrast halves it
+
+    # Limits within the test for rivals. A misfit is one minus the mean correlation with the sources.
+    rival_ratio: float = 1.1  # A rival has up to this multiple of the misfit of the own depth
+    rival_misfit: float = 0.3  # It has no more than this, or chance would give rivals to each poor match
+    pattern_misfit: float = 0.15  # A rival with less shows a clear pattern, whose doubt reaches the patches around
 
     # Limits within the sweep of foliage.
     foliage_longest_px: int = 480  # A view is halved until its longer side is below this

@@ -39,6 +39,7 @@ WRONG_RESULTS = (
     WrongResult("fuse", 9, "the sigmas lacked the errors of the lens, and older grids had heights up to 53 m off"),
     WrongResult("fuse", 16, "older national grids, such as EPSG:27700 or 2056, had heights 31 to 53 m off"),
     WrongResult("fuse", 36, "mirror images, moving vehicles and drifting foam were points with small sigmas"),
+    WrongResult("dense", 19, "plain and ribbed roofs could be metres off, with sigmas of decimetres"),
     WrongResult("score", 27, "the errors of a coarse or bare reference were charged to the map"),
     WrongResult("score", 28, "the registered errors of the depths lacked the error of the map's scale"),
 )

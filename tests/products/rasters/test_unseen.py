@@ -15,7 +15,7 @@ from scipy.ndimage import distance_transform_edt
 
 from epitransfer.pipeline.core.export_settings import ContourInterval
 from epitransfer.pipeline.core.workers.work import Work
-from epitransfer.pipeline.depth.depth_files import write_depth_map, write_local_sigma
+from epitransfer.pipeline.depth.depth_files import read_depth_map, write_depth_map, write_local_sigma
 from epitransfer.pipeline.products.measuring.areas import Area
 from epitransfer.pipeline.products.measuring.volume import ScaleErrors, measure_each
 from epitransfer.pipeline.products.rasters.contours import trace_contours
@@ -51,6 +51,19 @@ def test_a_plain_roof_is_filled_at_its_height(surface: Surface) -> None:
     roof = surface.read(around(SHED, 2.2))
     assert not roof.is_measured.any()
     np.testing.assert_allclose(roof.height_m, 4.0, atol=0.1)
+
+
+@pytest.mark.parametrize("sigmas_m", [[1.2] * 6, [0.3] * 3 + [3.0] * 3])
+def test_maps_that_guess_alike_keep_their_sigmas(tmp_path: Path, sigmas_m: list[float]) -> None:
+    """All give a plain roof the height of the ground."""
+    points = write_heights(tmp_path / "points", SEEN, 0.0 * SEEN[:, 0], 1.0)
+    maps = write_park_maps(tmp_path)
+    for one, sigma_m in zip(maps, sigmas_m, strict=True):
+        depth_m, others_m = read_depth_map(one.path)
+        write_depth_map(one.path, np.full_like(depth_m, 40.0), np.where(depth_m < 39.0, sigma_m, others_m))
+    roof = Surface.build(points, Work(scratch=tmp_path), maps=maps).read(around(SHED, 1.0))
+    assert np.abs(roof.height_m).max() < 0.1
+    np.testing.assert_allclose(roof.sigma_m, np.sqrt(np.mean(np.square(sigmas_m))), rtol=0.2)
 
 
 @pytest.mark.costly

@@ -37,6 +37,7 @@ class Park:
     trees: Floats  # (n, 3) east, north and radius; a crown is a ball that reaches down to 1 m
     sheds: Floats  # (n, 4) east, north, half the edge, and height
     has_ripples: bool = False  # the yard is a pond, with other waves in each photo
+    rib_m: float | None = None  # roofs and walls are one sheet, with ribs of this period; infinite if it is plain
 
     @classmethod
     def from_seed(cls, seed: int) -> Park:
@@ -79,6 +80,8 @@ class Park:
             yard = 150.0 + 2.0 * _texture(rng, kind.shape) if self.has_ripples else 150.0
             ground = np.where(np.abs(hit[..., :2]).max(axis=-1) < YARD_M, yard, ground)
             shed = np.where(np.isclose(hit[..., 2, None], self.sheds[:, 3]).any(axis=-1), 215.0, 70.0)
+            if self.rib_m:
+                shed = 180.0 + 35.0 * np.sin(2.0 * np.pi * hit[..., 1] / self.rib_m)
             # The leaves have moved since the last photo.
             grey = np.choose(kind, [ground, 80.0 + _texture(rng, kind.shape), shed])
             grey = cv2.GaussianBlur(grey, (0, 0), 0.6) + rng.normal(0.0, 1.5, grey.shape)

@@ -29,7 +29,8 @@ class _PoleOptions:
     beside_weight: int = 2
     # So many of the highest points give the first axis.
     top_points: int = 5
-    fewest_points: int = 3
+    # One stray point makes no pole: without the highest or the lowest, the others must span this height.
+    least_rest_m: float = 0.5
     # The sine of a ray's angle from the vertical. Along steeper rays, wrong depths form a plumb line too.
     least_slant: float = 0.3
     # What moves is no taller than a lorry. If it is so many times as tall as wide, it is no taller than a person.
@@ -95,12 +96,16 @@ def _follow_shafts(peak: Ints, offset_m: Floats, axis_m: Floats) -> Ints:
 
 
 def _is_no_vehicle(pole: Ints, xyz: Floats) -> Bools:
-    """(p,) whether the points (n, 3) of each pole (n,) rule out a person and a lorry."""
+    """(p,) whether the points (n, 3) of each pole (n,) rule out a person and a lorry; each pole's highest is first."""
     low_m, high_m = _find_corners(pole, xyz)
     east_m, north_m, height_m = (high_m - low_m).T
     slender_m = _OPTIONS.slenderness * np.hypot(east_m, north_m)
     is_tall = height_m > np.clip(slender_m, _OPTIONS.person_height_m, _OPTIONS.lorry_height_m)
-    return np.asarray(is_tall & (np.bincount(pole) >= _OPTIONS.fewest_points))
+    steps_m = -np.diff(xyz[:, 2], append=0.0)
+    count = np.bincount(pole)
+    last = np.cumsum(count) - 1
+    end_step_m = np.maximum(steps_m[last - count + 1], steps_m[last - 1])
+    return np.asarray(is_tall & (height_m - end_step_m > _OPTIONS.least_rest_m))
 
 
 def _find_corners(pole: Ints, places: Floats) -> tuple[Floats, Floats]:

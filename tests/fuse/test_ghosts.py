@@ -119,6 +119,7 @@ def test_a_cross_arm_does_not_hide_its_pole():
         pytest.param(scatter((2.0, 10.0, 3.5), 90, foot_m=5.0), id="lorry"),
         pytest.param(scatter((0.4, 0.3, 1.7), 6, foot_m=5.0), id="person"),
         pytest.param(scatter((0.2, 0.2, 6.0), 2, foot_m=5.0), id="two points"),
+        pytest.param(np.vstack([scatter((0.5, 0.5, 0.2), 4, foot_m=2.0), (20.0, 5.0, 9.0)]), id="stray above a box"),
         pytest.param(scatter((0.2, 0.2, 6.0), 6, foot_m=5.0, east_m=1.0), id="along the rays"),
     ],
 )

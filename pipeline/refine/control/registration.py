@@ -400,7 +400,8 @@ def _measure_distortion(around_m: Floats, found: SurfaceComparison, left_m: Floa
     dome_m = measure_spread(terms @ np.linalg.lstsq(terms, bend_m)[0])
     sigma = np.zeros(N_SIMILARITY)
     sigma[_IN_PLAN] = _ASIDE_SHARE * max(shared_m, dome_m) / np.array([1.0, 1.0, radius_m, radius_m])
-    sigma[_TILTS] = _TILT_SHARE * shared_m / radius_m
+    # The tilt that a dome gives is known, and is added below.
+    sigma[_TILTS] = _TILT_SHARE * np.sqrt(max(shared_m**2 - dome_m**2, 0.0)) / radius_m
     sigma[_IN_HEIGHT] = np.hypot(sigma[_IN_HEIGHT], _fit_lift(around_m[rows], bend_m))
     return sigma
 

@@ -17,8 +17,8 @@ _STATED_BLOCKS, _STATED_POINTS = 2.0, 10
 N_SIMILARITY = 7
 # The share of its noise that a point has in common with its group, as a variance, until the groups show it.
 _SHARED_NOISE = 0.1
-# Neighbouring groups share errors too, so this many count as one. Measured on rendered sites.
-_ALIKE = 3.0
+ALIKE = 3.0
+"""Neighbouring groups may share errors too, so this many count as one in a weight. Measured on rendered sites."""
 _ROUNDS = 30
 # A variance keeps at least this share in each round.
 _LEAST_STEP = 0.1
@@ -42,7 +42,7 @@ def weigh_distances(off_m: Floats, own_m: Floats, group: Ints, stated_m: float) 
     weight = np.bincount(group, 1.0 / variance)
     mean_m = np.bincount(group, off_m / variance) / weight
     shared_m2 = _estimate_shared_variances(mean_m, 1.0 / weight, count / weight, stated_m)
-    return np.sqrt(_ALIKE * variance * (1.0 + (shared_m2 * weight)[group]))
+    return np.sqrt(ALIKE * variance * (1.0 + (shared_m2 * weight)[group]))
 
 
 def _estimate_shared_variances(mean_m: Floats, noise_m2: Floats, own_m2: Floats, stated_m: float) -> Floats:

@@ -10,7 +10,6 @@ from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Floats, Ints
 from epitransfer.pipeline.core.geometry.groups import rows_by_group
-from epitransfer.pipeline.refine.control.surface_errors import ALIKE
 
 _SECTORS = 8
 _NEIGHBOURS = 12
@@ -38,9 +37,6 @@ def estimate_covariance(places: Floats, pulls: Floats, residuals: Floats, gain: 
     for groups in (rows_by_group(block).values(), split_into_sectors(places)):
         moves = np.array([_measure_move(pulls[rows], residuals[rows]) for rows in groups]) @ gain
         variance = np.maximum(variance, np.sum(moves**2, axis=0))
-    # Few groups may agree by chance. The variance components behind the weights then count as much as they do.
-    by_weights = np.sum((pulls @ gain) ** 2, axis=0) / ALIKE
-    variance = np.maximum(variance, (variance + by_weights) / 2.0)
     widening = np.sqrt(variance / np.maximum(np.diag(of_points), _TINY**2))
     return np.asarray(of_points * np.outer(widening, widening), np.float64)
 

@@ -39,7 +39,7 @@ from epitransfer.pipeline.refine.control.reference_surface import (
     ReferenceSurface,
     SurfaceComparison,
 )
-from epitransfer.pipeline.refine.control.surface_errors import N_SIMILARITY, similarity_terms
+from epitransfer.pipeline.refine.control.surface_errors import ALIKE, N_SIMILARITY, similarity_terms
 from epitransfer.pipeline.refine.control.surface_shift import SEARCH_M, measure_likeness, quadratic_terms
 from epitransfer.pipeline.refine.control.survey_errors import SurveyErrors, is_coarse, measure_rise_m
 
@@ -379,10 +379,15 @@ def _fit_freely(
     of_points, of_forms = np.split(design @ whiten.T, [len(places)])
     left = (residuals - design @ step)[: len(places)]
     by_priors = gain.T @ whiten * np.sqrt(weight)
-    covariance = estimate_covariance(places, of_points, left, gain, surface.block_m) + by_priors @ by_priors.T
+    covariance = estimate_covariance(places, of_points, left, gain, surface.block_m)
     if forms:
         by_forms = gain.T @ of_forms.T @ design[len(places) :, :N_SIMILARITY]
         covariance += by_forms @ forms.beside_planes @ by_forms.T
+    else:
+        # On gentle slopes, few blocks may agree by chance. Their variance components then count as much as they do.
+        by_weights = np.sum((of_points @ gain) ** 2, axis=0) / ALIKE
+        covariance += np.diag(np.maximum(by_weights - np.diag(covariance), 0.0) / 2.0)
+    covariance += by_priors @ by_priors.T
     tops = Estimate(value=values[_TOPS], sigma=np.sqrt(covariance[_TOPS, _TOPS]))
     return now + values[:N_SIMILARITY], covariance[:N_SIMILARITY, :N_SIMILARITY], tops
 

@@ -4,7 +4,6 @@ import numpy as np
 import pytest
 
 from epitransfer.pipeline.refine.control.jackknife import estimate_covariance, measure_shared_error
-from epitransfer.pipeline.refine.control.surface_errors import ALIKE
 
 
 def draw_errors(places, patch_m, rng):
@@ -14,17 +13,17 @@ def draw_errors(places, patch_m, rng):
 
 
 @pytest.mark.parametrize("patch_m", [0.0, 0.05])
-def test_the_sigmas_of_a_plane_fit_its_errors_although_its_weights_know_only_the_noise(patch_m):
+def test_the_sigmas_of_a_plane_fit_its_errors_whatever_its_weights_say(patch_m):
     rng = np.random.default_rng(0)
     places = rng.uniform(0.0, 80.0, (1500, 2))
     pulls, triangle = np.linalg.qr(np.column_stack([np.ones(len(places)), places - 40.0]))
     gain = np.linalg.inv(triangle).T
     sigmas_off = []
     for _ in range(60):
-        errors = draw_errors(places, patch_m, rng) / (0.05 * np.sqrt(ALIKE))
-        left = errors - pulls @ (errors @ pulls)
-        covariance = estimate_covariance(places, pulls, left, gain, 15.0)
-        sigmas_off.append(errors @ pulls @ gain / np.sqrt(np.diag(covariance)))
+        errors_m = draw_errors(places, patch_m, rng)
+        left_m = errors_m - pulls @ (errors_m @ pulls)
+        covariance = estimate_covariance(places, pulls, left_m, gain, 15.0)
+        sigmas_off.append(errors_m @ pulls @ gain / np.sqrt(np.diag(covariance)))
     assert 0.8 < np.std(sigmas_off) < 1.15
 
 

@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 import numpy as np
 from scipy.spatial import cKDTree
-from scipy.special import ndtri
 
 from epitransfer.pipeline.core.facts import ErrorCheck, Estimate, ScoreFacts
 from epitransfer.pipeline.core.geometry.arrays import Floats
@@ -24,9 +23,6 @@ from epitransfer.pipeline.score.registered_cameras import SIGNIFICANT_SIGMAS
 _NEGLIGIBLE = 0.5
 _SMOOTH_SHARE = 0.001  # of the depth, about a pixel; a photo shows no smaller roughness
 _ROUNDS = 10
-# Equally likely values of an error of one sigma.
-_NORMAL_ERRORS = ndtri((np.arange(40) + 0.5) / 40.0)
-_MOST_ERRORS = 5000  # of so many, a quantile is accurate to 1 %
 
 
 class RayErrors(NamedTuple):
@@ -104,10 +100,9 @@ class DepthView(NamedTuple):
         """The error that 68 % of the depths stay below, with its sigma."""
         if (check := self.rays.check()) is None:
             return ScoreFacts()
-        # Near zero, that size is far from linear in a common error.
-        errors = self.rays.error[:: 1 + len(self.rays.error) // _MOST_ERRORS]
-        rivals = np.quantile(np.abs(errors + self.common_sigma * _NORMAL_ERRORS[:, None]), ONE_SIGMA_SHARE, axis=1)
-        of_place = np.sqrt(np.mean((rivals - check.measured) ** 2))
+        # Near zero, that size is far from linear in a common error. So one sigma of it is tried in both directions.
+        rivals = np.abs(self.rays.error + np.array([[-self.common_sigma], [self.common_sigma]]))
+        of_place = np.abs(np.quantile(rivals, ONE_SIGMA_SHARE, axis=1) - check.measured).max()
         # The noise of the reference is in the figure, and the depths may be better by all of it.
         noise = np.median(self.rays.reference_sigma)
         of_noise = check.measured - np.sqrt(max(check.measured**2 - noise**2, 0.0))

@@ -581,7 +581,7 @@ def _round_floats(value: Any) -> Any:
     return float(f"{value:.12g}") if isinstance(value, float) else value
 
 
-def summarize_scores(metrics: dict[str, Any]) -> str:
+def summarize_scores(metrics: Mapping[str, Any]) -> str:
     """One line with the AbsRel of each method on its own pixels, the published method first."""
     published = metrics["calibration"]["method"]
     parts = []

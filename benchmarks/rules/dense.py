@@ -276,7 +276,7 @@ SUITE = Suite(
         "foreshortening": Evidence("the town, `chia`", {_TOWN: ["walls with a point %"]}),
         "match_sigma_px": Evidence("not recorded", {_KITTI: ["AbsRel"]}),
         "guess_growth": Evidence("not recorded", {_PLAIN: ["in two sigma %"]}),
-        "plain_square_px": Evidence(_ROOFS, {_PLAIN_SHEDS: _BEYOND}),
+        "plain_regions": Evidence("these sheds, other rendered roofs", {_PLAIN_SHEDS: _BEYOND}),
         "unmatched_share": Evidence(_HALF, {_MOVING: ["beyond two sigma %"]}),
         "infinity_px": Evidence("the horizon", {_HORIZON: ["pixels of sky with a depth"]}),
         "sky_radius": Evidence("not recorded", {_CLEAR: ["sky with a depth %"]}),

@@ -55,6 +55,8 @@ _LIKE_GREY = 8.0
 _AREA = 0.035
 # Amid confirmed samples, more roughness than this share of the depth comes from an edge nearby, and does not count.
 _INNER_ROUGHNESS = 0.02
+# The largest sigma of a plain or ribbed place, as a share of its depth. With more, the surface takes it for a tree.
+_OPEN_SIGMA = f32(0.2)
 # Steps down and across to the eight neighbours. The last one is opposite to the first, and so on.
 _DIRECTIONS = np.array([step for step in product((-1, 0, 1), repeat=2) if any(step)])
 # Steps of parallax, for the search for patches.
@@ -122,6 +124,11 @@ class CompleteDepths:
         return replace(
             self, inverse=np.where(is_surer, inverse, self.inverse), sigma=np.where(is_surer, sigma, self.sigma)
         )
+
+    def with_patterns(self, is_pattern: Bools) -> CompleteDepths:
+        """Samples that fit several depths lose the sigma of those that fit none."""
+        is_open = enlarge_samples(is_pattern.view(np.uint8)) > 0
+        return replace(self, sigma=np.where(is_open, np.minimum(self.sigma, _OPEN_SIGMA), self.sigma))
 
     def sample(self) -> AnyArray:
         """Inverse depths (height / STRIDE, width / STRIDE), known wherever a pixel of the sample is."""
@@ -200,8 +207,6 @@ def complete_depths(
     matches = _judge_matches(ref, raw, checked, others, options)
     covered, has_depth = (matches.rate > 0.0) & (ref.grey > 0), matches.measured & ~matches.at_infinity
     inverse, sigma, is_hidden = _guess_gaps(matches, ref.grey, options)
-    if others[1:] and options.plain_square_px:
-        sigma = np.maximum(sigma, _compare_with_search(matches, inverse, options.plain_square_px))
     sky = find_sky(photos, inverse[samples], has_depth[samples], up, options)
     # Where the photos cannot tell, infinity lies within three sigma.
     cannot_tell = enlarge_samples(sky.is_alike) | (matches.unmatched & ~matches.measured)
@@ -214,6 +219,8 @@ def complete_depths(
     step = 1.0 / float(np.median(matches.rate[::8, ::8][covered[::8, ::8]].tolist() or [1.0]))
     is_hidden &= len(others) > 1
     sharp, doubt = search_edges(photos, inverse, has_depth | is_sky, is_hidden, step, options)
+    if others[1:] and options.plain_regions:
+        doubt = np.maximum(doubt, _measure_plain_regions(matches, sharp))
     is_moved = (np.abs(sharp - inverse) > EDGE_PX * step) | (sharp == _SKY)
     # A steep wall is too narrow for this search, so its samples stay. Its pixels form no patch.
     is_overruled = (is_moved & matches.confirmed & matches.agreed) | (sharp == _SKY)
@@ -284,16 +291,19 @@ def _guess_gaps(matches: _Matches, grey: Bytes, options: DenseOptions) -> tuple[
     return inverse, np.where(measured, matches.sigma, doubt), is_hidden
 
 
-def _compare_with_search(matches: _Matches, guess: Singles, side_px: int) -> Singles:
-    """How far the guesses in plain places lie from what the search has found, in the mean of a square; else 0.
+def _measure_plain_regions(matches: _Matches, guess: Singles) -> Singles:
+    """For the pixels of each plain region, the root mean square by which the search differs from its guesses; else 0.
 
-    The search knows at which depths a plain roof leaves its outline in the other photos. A guess knows only its rim.
+    A guess knows only the rim, which may be the foot of a wall. The search scatters over the depths that fit.
     """
-    is_plain = ~matches.measured & ~matches.textured & (matches.inverse > 0.0) & np.isfinite(guess)
-    square = side_px, side_px
-    total = cv2.blur(np.where(is_plain, matches.inverse - guess, f32(0)), square)
-    share = cv2.blur(is_plain.astype(f32), square)
-    return np.asarray(is_plain * np.abs(total) / np.maximum(share, 0.5), f32)
+    is_plain = ~matches.measured & ~matches.textured & (matches.inverse > 0.0) & (guess > _SKY)
+    count, regions = cv2.connectedComponents(is_plain.view(np.uint8), connectivity=4)
+    own = regions[is_plain].astype(np.intp)
+    squares = np.bincount(own, (matches.inverse[is_plain] - guess[is_plain]) ** 2, count)
+    sizes = np.maximum(np.bincount(own, minlength=count), 1)
+    sigma = np.zeros_like(guess)
+    sigma[is_plain] = np.minimum(np.sqrt(squares / sizes)[own], _OPEN_SIGMA * guess[is_plain])
+    return sigma
 
 
 def _interpolate_samples(samples: Singles, own: Singles, tolerance: Singles) -> AnyArray:

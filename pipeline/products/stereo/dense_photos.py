@@ -265,7 +265,7 @@ class DenseJob:
             return checked, CompleteDepths.unknown(view)
         part = part.with_foliage(coarse) if coarse else part
         doubt = measure_rivals(photos.ref.photo, [one.photo for one in sources], part.inverse, self.options)
-        return _add_doubt(checked, part, doubt)
+        return _add_doubt(checked, part.with_patterns(doubt > 0.0), doubt)
 
     def _write_map(self, plan: ViewPlan, checked: CheckedDepths, whole: CompleteDepths) -> None:
         """Also stores its points, and the shares of its pixels with a depth and with sky."""

@@ -72,8 +72,8 @@ class DenseOptions:
     match_sigma_px: float = rule(0.6, off=inf)
     # The sigma of a guess grows by this parallax with each pixel from the nearest measured depth.
     guess_growth: float = rule(0.03, off=0.0)
-    # With several sources, the sigma of a plain guess reaches the mean depth that the search finds in such a square.
-    plain_square_px: int = rule(25, off=0)
+    # With several sources, the sigma of the guesses in a plain region spans the depths that the search finds in it.
+    plain_regions: bool = rule(True, off=False)
     # An area gets a large sigma if this share of it has texture and yet no clear match.
     unmatched_share: float = rule(0.85, off=inf)
     # A place with less parallax, px, is at infinity. It stays empty, with all windows that overlap its own.
@@ -104,8 +104,8 @@ class DenseOptions:
     foliage_sigma: float = rule(0.02, off=inf)
     # Coarse maps agree by chance on patches of up to this number of samples; two maps alone on twice as many.
     foliage_patch: int = rule(48, off=0)
-    # Other inverse depths within this share of a place's own widen its sigma if they fit the photos as well.
-    rival_reach: float = rule(0.35, off=0.0)
+    # Other depths within a factor of one plus this widen the sigma of a place if they fit the photos as well.
+    rival_reach: float = rule(0.5, off=0.0)
 
     # Limits within the plan.
     most_sources: int = 6  # Views in which one is searched

@@ -136,7 +136,7 @@ def _try_depths(patch: Singles, sources: AnyArray, mappings: Singles, limits: tu
     last = int(reach / step)
     count = square = f32(0)
     best = f32(1)
-    for first in range(-last, last + 1, run):
+    for first in range(-int(last / (1 + reach)), last + 1, run):
         change = f32(first + (run - 1) / 2) * step
         if _measure_misfit(patch[_CENTRE], sources[n : n + 1], mappings[n:], change, f32(1)) > limit + _SLACK:
             continue

@@ -25,6 +25,7 @@ from epitransfer.pipeline.core.facts import (
     SurveyError,
     require,
 )
+from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD
 from epitransfer.pipeline.core.lengths import NO_UNIT, UNIT_REMEDY
 from epitransfer.pipeline.core.progress import list_first, pluralize
 from epitransfer.pipeline.quality import remarks
@@ -496,13 +497,13 @@ def _describe_offsets(facts: RunFacts) -> dict[str, str]:
     across_m, up_m = facts.score.reference_sigma_m
     # The tilt and the shape of a map also lift a part of it.
     height_m = math.hypot(expected.shared_m, expected.within_m) if is_score_of_part(facts) else expected.shared_m
-    # How far each moves the points, what was predicted for that, and what the reference adds.
+    # How far each moves the median point, what was predicted for that, and what the reference adds.
     parts = {
         "east_m": (found.east_m, level_m, across_m),
         "north_m": (found.north_m, level_m, across_m),
         "up_m": (None if facts.score.height_gap_cause else found.up_m, height_m, up_m),
         "turn_deg": (found.by_turn_m, level_m, 0.0),
-        "tilt_deg": (found.by_tilt_m, expected.within_m, 0.0),
+        "tilt_deg": (found.by_tilt_m, expected.within_m / SIGMA_PER_MAD, 0.0),
         "scale_percent": (found.by_scale_m, level_m, 0.0),
     }
     texts = {}

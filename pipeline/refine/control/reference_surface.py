@@ -360,7 +360,7 @@ class ReferenceSurface:
 
     def is_at_rim(self, points: Floats) -> Bools:
         """(n,) whether points (n, 3) lie within a few cells of a raster's gap, or of its end."""
-        reach_m = self._all_tree.query(points[:, :2], [_CURVED])[0][:, 0]
+        reach_m = np.ravel(self._all_tree.query(points[:, :2], [_CURVED])[0])
         return np.asarray(reach_m > _RIM * np.sqrt(_CURVED / np.pi) * self.spacing_m)
 
     def _select_covered(self, points: Floats) -> Floats:

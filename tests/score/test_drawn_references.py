@@ -59,7 +59,9 @@ def test_a_raster_with_cells_of_1_m_shows_centimetres(tmp_path, has_cell_tops):
     outcome, facts, _ = judge_reference(TOWN, tmp_path, replace(CLOUD, is_raster=True, has_cell_tops=has_cell_tops))
     assert_right(outcome)
     found = facts.score.registration
-    assert max(found.east_m.sigma, found.north_m.sigma, found.up_m.sigma) < 0.08
+    assert max(found.east_m.sigma, found.north_m.sigma) < 0.08
+    # Plants of 0.05 m, and twice the noise, may lift the highest return of each cell.
+    assert found.up_m.sigma < 1.25 * np.hypot(0.05, 2.0 * CLOUD.noise_m)
 
 
 def test_a_coarse_model_under_a_closed_wood_is_terrain():

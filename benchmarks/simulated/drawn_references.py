@@ -55,7 +55,7 @@ def _print_summary(honest: Sequence[Outcome], planted: Sequence[Outcome]) -> Non
 def main() -> None:
     """Prints each seed that has gone wrong, and a summary."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--first", type=int, default=0, help="seeds below 1000 were used to set the rules")
+    parser.add_argument("--first", type=int, default=0, help="seeds below 6000 were used to set the rules")
     parser.add_argument("--count", type=int, default=500)
     parser.add_argument("--jobs", type=int, default=1)
     options = parser.parse_args()

@@ -116,7 +116,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        43,
+        44,
         RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),

@@ -64,9 +64,8 @@ class MatchConfig(SourceConfig):
     @classmethod
     def _check_matcher(cls, given: object) -> object:
         if not (isinstance(given, str) and (given in get_args(BuiltInMatcher) or UserFunction.parse(given))):
-            raise ValueError(
-                f"{', '.join(get_args(BuiltInMatcher))}, or module:function of a module that can be imported"
-            )
+            *others, last = map(repr, get_args(BuiltInMatcher))
+            raise ValueError(f"{', '.join(others)} or {last}; or module:function of a module that can be imported")
         return given
 
     @field_serializer("matcher")

@@ -134,11 +134,12 @@ def _build_matchers(paired: PairFacts, config: MatchConfig, cache: Path) -> tupl
 def _digest_method(step_version: int, config: MatchConfig, tracker: Tracker, band: BandMatcher) -> str:
     """Of all that changes the matches of any pair."""
     weights = [file.sha256 for file in band.options.weights]
-    libraries = [cv2.__version__, version("numba"), version("torch") if weights else band.options.user_digest]
+    libraries = [cv2.__version__, version("numba"), version("torch") if weights else ""]
+    of_user = [band.options.user_digest] if band.options.user else []
     # Weights count by their content, because their file may move.
     settings = config.model_dump(exclude={"weights", "matcher_files", "max_failed_share"})
     scene = [tracker.scene_m, tracker.ground_m, band.limits.band.nearest_m]
-    return digest_json([step_version, libraries, settings, weights, band.options.device, *scene])
+    return digest_json([step_version, libraries, settings, weights, band.options.device, *scene, *of_user])
 
 
 def _digest_pair(method: str, pair: GuidedPair, config: MatchConfig) -> str:

@@ -303,7 +303,9 @@ def _look(grid: Grid, measured: Singles, depth_map: DepthMap) -> _Sight:
     leans = -failed[:2] / np.maximum(-failed[2], np.hypot(*failed[:2]))
     cell, on_grid = locate(all_sights.take(known, axis=1))
     known = known[on_grid]
-    sights, shares, is_fair = all_sights.take(known, axis=1), shares.take(known), depths.is_fair.take(known)
+    sights = all_sights.take(known, axis=1)
+    shares = shares.take(known)
+    is_fair = depths.is_fair.take(known)
     height, same = photo.centre[2] + sights[2], _SAME_SHARE * np.sqrt(np.square(sights).sum(axis=0))
     off = np.abs(height - measured.take(cell))
     is_firm = is_fair & (off < same)

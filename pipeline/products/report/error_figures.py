@@ -235,7 +235,8 @@ class DepthErrors:
 
 def read_depth_errors(run: RunData, ground: MapFrame) -> list[DepthErrors]:
     """The errors of every method, the published one first; empty for a run without scores."""
-    path, flight = find_leading_pixels(run.paths.get("scores", Path())), run.flight
+    path = find_leading_pixels(run.paths.get("scores", Path()))
+    flight = run.flight
     if not path.exists():
         return []
     kept = pc.field("kept") & pc.field("depth_m").is_valid()

@@ -27,7 +27,8 @@ def remove_fill(z_m: Floats, is_zero: Bools) -> None:
     z_m[_find_fill(z_m, is_zero & np.isfinite(z_m), _ZERO_STEP_M)] = np.nan
     if np.isfinite(z_m).any():
         z_m[_find_low_plateau(z_m)] = np.nan
-        low_m, high_m = np.nanmin(z_m), np.nanmax(z_m)
+        low_m = np.nanmin(z_m)
+        high_m = np.nanmax(z_m)
         # On level ground, both are patches; the one that is less like a height goes first.
         for value_m in (low_m, high_m) if low_m < 0.0 else (high_m, low_m):
             z_m[_find_fill(z_m, z_m == value_m, _EXTREME_STEP_M)] = np.nan
@@ -50,7 +51,8 @@ def _find_fill(z_m: Floats, same: Bools, step_m: float) -> Bools:
     others = np.isfinite(z_m) & ~same
     if not same.any() or not others.any():
         return np.zeros_like(same)
-    (patch, count), above_m = label(same), z_m - z_m[same][0]
+    patch, count = label(same)
+    above_m = z_m - z_m[same][0]
     sums, edges = np.zeros((2, count + 1))
     for here, beside in (np.s_[:-1], np.s_[1:]), (np.s_[:, :-1], np.s_[:, 1:]):
         for inner, outer in (here, beside), (beside, here):

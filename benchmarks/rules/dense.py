@@ -16,7 +16,6 @@ from pathlib import Path
 import cv2
 import numpy as np
 import pyarrow as pa
-from scipy.spatial.transform import Rotation
 
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.flights.kitti_scans import UNITS_PER_M
@@ -33,7 +32,7 @@ from epitransfer.pipeline.depth.pair_depth import orient_pair
 from epitransfer.pipeline.products.stereo.options import DenseOptions
 from epitransfer.pipeline.products.stereo.pair_map import PairDepthMap, compute_pair_map
 from tests.support.flights import write_small_flight
-from tests.support.scenes.park import FOCAL_PX, Park
+from tests.support.scenes.park import Park
 from tests.support.scenes.suburb import Plant, build_suburb, list_cameras, name_inputs, write_suburb
 
 _KITTI_PHOTOS = slice(20, 32)
@@ -187,15 +186,7 @@ def _measure_sheds(rib_m: str, options: DenseOptions, folder: Path) -> Figures:
     park = replace(Park.from_seed(5), rib_m=float(rib_m))
     inputs = [] if (folder / "camera.yaml").exists() else park.write(folder)
     run, _cpu_s = _run_dense([*map(str, inputs)], 720, options, folder)
-    poses = np.loadtxt(folder / "poses.csv", delimiter=",", skiprows=1, usecols=range(1, 8))
-    errors = []
-    for number, pose in enumerate(poses):
-        depth_m, sigma_m = read_depth_map(run / "dense" / "depth" / f"{number}.tif")
-        v, u = np.indices(depth_m.shape) - (np.reshape(depth_m.shape, (2, 1, 1)) - 1) / 2
-        turn = Rotation.from_quat(pose[3:]).as_matrix()
-        hit, kind = park.cast(pose[:3], np.dstack([u, v, np.full_like(u, FOCAL_PX)]) @ turn.T)
-        errors.append(np.array([np.abs(depth_m - (hit - pose[:3]) @ turn[:, 2]), sigma_m])[:, kind == 2])
-    error_m, sigma_m = np.hstack(errors)
+    error_m, sigma_m = park.compare_sheds(folder, run)
     return {
         "beyond three sigma %": 100.0 * np.mean(error_m > 3.0 * sigma_m),
         "within 0.5 m %": 100.0 * np.mean(error_m < 0.5),

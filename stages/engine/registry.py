@@ -153,7 +153,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        19,
+        20,
         DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "ghosts", "images"),
         ("dense",),

@@ -37,6 +37,7 @@ from epitransfer.pipeline.products.stereo.consistency import STRIDE, CheckedDept
 from epitransfer.pipeline.products.stereo.edge_kernels import EDGE_PX
 from epitransfer.pipeline.products.stereo.edges import ColourView, NearPhotos, search_edges
 from epitransfer.pipeline.products.stereo.options import DENSE_OPTIONS, DenseOptions
+from epitransfer.pipeline.products.stereo.plain_regions import PlainPixels
 from epitransfer.pipeline.products.stereo.regions import Region
 from epitransfer.pipeline.products.stereo.sky import find_sky
 from epitransfer.pipeline.products.stereo.sweep import GreyView
@@ -219,9 +220,13 @@ def complete_depths(
     step = 1.0 / float(np.median(matches.rate[::8, ::8][covered[::8, ::8]].tolist() or [1.0]))
     is_hidden &= len(others) > 1
     sharp, doubt = search_edges(photos, inverse, has_depth | is_sky, is_hidden, step, options)
-    if others[1:] and options.plain_regions:
-        doubt = np.maximum(doubt, _measure_plain_regions(matches, sharp))
     is_moved = (np.abs(sharp - inverse) > EDGE_PX * step) | (sharp == _SKY)
+    if others[1:] and options.plain_regions:
+        plain = PlainPixels(~matches.textured, ~matches.measured, sharp * (sharp > _SKY))
+        hidden_edges = plain.spread_hidden_edges(doubt, options)
+        plain_doubt = np.maximum(hidden_edges, plain.measure_scatter(matches.inverse))
+        doubt = np.maximum(doubt, np.minimum(plain_doubt, _OPEN_SIGMA * plain.inverse))
+        is_moved |= hidden_edges > 0.0
     # A steep wall is too narrow for this search, so its samples stay. Its pixels form no patch.
     is_overruled = (is_moved & matches.confirmed & matches.agreed) | (sharp == _SKY)
     is_sky = (sharp == _SKY) & (cv2.dilate(is_sky.view(np.uint8), _SKY_REACH) > 0)
@@ -289,21 +294,6 @@ def _guess_gaps(matches: _Matches, grey: Bytes, options: DenseOptions) -> tuple[
     doubt = np.sqrt(((_GUESS_PX + options.guess_growth * gap_px) * step) ** 2 + spread**2)
     is_hidden = matches.textured & (spread > _SAME_PX * step) & (gap_px <= options.hidden_gap_px)
     return inverse, np.where(measured, matches.sigma, doubt), is_hidden
-
-
-def _measure_plain_regions(matches: _Matches, guess: Singles) -> Singles:
-    """For the pixels of each plain region, the root mean square by which the search differs from its guesses; else 0.
-
-    A guess knows only the rim, which may be the foot of a wall. The search scatters over the depths that fit.
-    """
-    is_plain = ~matches.measured & ~matches.textured & (matches.inverse > 0.0) & (guess > _SKY)
-    count, regions = cv2.connectedComponents(is_plain.view(np.uint8), connectivity=4)
-    own = regions[is_plain].astype(np.intp)
-    squares = np.bincount(own, (matches.inverse[is_plain] - guess[is_plain]) ** 2, count)
-    sizes = np.maximum(np.bincount(own, minlength=count), 1)
-    sigma = np.zeros_like(guess)
-    sigma[is_plain] = np.minimum(np.sqrt(squares / sizes)[own], _OPEN_SIGMA * guess[is_plain])
-    return sigma
 
 
 def _interpolate_samples(samples: Singles, own: Singles, tolerance: Singles) -> AnyArray:

@@ -72,7 +72,7 @@ class DenseOptions:
     match_sigma_px: float = rule(0.6, off=inf)
     # The sigma of a guess grows by this parallax with each pixel from the nearest measured depth.
     guess_growth: float = rule(0.03, off=0.0)
-    # With several sources, the sigma of the guesses in a plain region spans the depths that the search finds in it.
+    # With several sources, the sigma of a plain region spans the depths that the search finds in it, and its edges.
     plain_regions: bool = rule(True, off=False)
     # An area gets a large sigma if this share of it has texture and yet no clear match.
     unmatched_share: float = rule(0.85, off=inf)
@@ -145,6 +145,12 @@ class DenseOptions:
     slope_cost: float = 0.15  # Of a change by one pixel of parallax, in scores
     edge_cost: float = 4.0  # Of an edge, in scores
     edge_contrast: float = 6.0  # This contrast halves it
+
+    # Limits within the rule of plain regions.
+    plain_radius_px: int = 10  # A region is wide if guesses fill a square that reaches so far from its middle
+    plain_rim_px: int = 7  # The windows of the coarser searches lend it the depth of its outline this far
+    plain_guessed_share: float = 0.75  # With fewer guesses, a region has texture enough
+    cut_sigma: float = 0.05  # Of a region that the photo cuts off, as a share of the depth
 
     # Limits within the test for rivals. A misfit is one minus the mean correlation with the sources.
     rival_ratio: float = 1.1  # A rival has up to this multiple of the misfit of the own depth

@@ -193,6 +193,16 @@ def test_a_park_from_its_photos(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_the_sigmas_of_a_shed_of_one_colour_reach_its_roof(tmp_path: Path) -> None:
+    """Its outline is the foot of a wall on one side, and nothing shows where the roof begins."""
+    park, run = replace(Park.from_seed(2), rib_m=np.inf), tmp_path / "run"
+    epitransfer("run", *park.write(tmp_path), "--out", run, "--dense", "--to", "dense", "--jobs", 1).check_returncode()
+    error_m, sigma_m = park.compare_sheds(tmp_path, run)
+    assert np.mean(error_m > 3.0 * sigma_m) < 0.04
+    assert np.mean(error_m < sigma_m) < 0.85
+
+
+@pytest.mark.slow
 def test_rippled_water_grows_no_tree(tmp_path: Path) -> None:
     """It has texture and no match, like leaves. But its outline lies on the ground in every photo."""
     park, run = replace(Park.from_seed(2), has_ripples=True), tmp_path / "run"

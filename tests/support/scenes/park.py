@@ -15,7 +15,7 @@ from scipy.spatial.transform import Rotation
 from epitransfer.pipeline.core.flight import ImageFile
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
-from epitransfer.pipeline.depth.depth_files import write_depth_map
+from epitransfer.pipeline.depth.depth_files import read_depth_map, write_depth_map
 from epitransfer.pipeline.products.rasters.placed_photos import PlacedPhoto
 from epitransfer.pipeline.products.rasters.unseen import DepthMap
 from tests.support.scenes.terrain_scenes import CORNER
@@ -91,6 +91,18 @@ class Park:
         (folder / "camera.yaml").write_text(json.dumps(lens))
         files = "--photos", folder / "photos", "--logs", folder / "poses.csv", "--camera", folder / "camera.yaml"
         return [*files, *(word for one in EXACT for word in ("--set", one))]
+
+    def compare_sheds(self, folder: Path, run: Path) -> Floats:
+        """The sizes of the errors, and the sigmas (2, n), of the pixels of the depth maps that show a shed."""
+        poses = np.loadtxt(folder / "poses.csv", delimiter=",", skiprows=1, usecols=range(1, 8))
+        errors = []
+        for number, pose in enumerate(poses):
+            depth_m, sigma_m = read_depth_map(run / "dense" / "depth" / f"{number}.tif")
+            v, u = np.indices(depth_m.shape) - (np.reshape(depth_m.shape, (2, 1, 1)) - 1) / 2
+            turn = Rotation.from_quat(pose[3:]).as_matrix()
+            hit, kind = self.cast(pose[:3], np.dstack([u, v, np.full_like(u, FOCAL_PX)]) @ turn.T)
+            errors.append(np.array([np.abs(depth_m - (hit - pose[:3]) @ turn[:, 2]), sigma_m])[:, kind == 2])
+        return np.hstack(errors)
 
     def compare(self, surface: Path) -> dict[str, Floats]:
         """The errors and sigmas (2, n) of some kinds of cells of an exported surface, within the park."""

@@ -105,6 +105,8 @@ def errors() -> Iterator[str]:
             for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
                 if isinstance(node, ast.Call) and len(node.args) > 1 and _text(node.args[0]).startswith("E-"):
                     found[_text(node.args[0])].append(_text(node.args[1]))
+                elif isinstance(node, ast.Call) and ast.unparse(node.func) == "invalid_argument":
+                    found["E-API-01"].append(f"invalid {_text(node.args[0])}")
     for code, message, _ in _OS_ERRORS.values():
         found[code].append(message)
     yield "# Errors\n\nThe program prints the code in brackets, such as `error[E-RUN-01]`, with what it found."

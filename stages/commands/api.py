@@ -17,7 +17,7 @@ import pyarrow as pa
 from pydantic import ValidationError
 from pyproj import CRS
 
-from epitransfer.pipeline.core.errors import EpiTransferError, InputError, UsageError, quote
+from epitransfer.pipeline.core.errors import EpiTransferError, InputError, UsageError, invalid_argument, quote
 from epitransfer.pipeline.core.export_settings import ExportFile, parse_base
 from epitransfer.pipeline.core.files.storage import refuse_url
 from epitransfer.pipeline.core.files.tables import read_table
@@ -226,11 +226,11 @@ class Run:
         `max_sigma` limits `sigma_z_m`. `geopandas.GeoDataFrame.from_arrow` finds the geometry and its CRS.
         """
         if bbox is not None and not _is_box(bbox):
-            raise UsageError("E-API-01", "invalid bbox", found=str(bbox), expected="(xmin, ymin, xmax, ymax)")
+            raise invalid_argument("bbox", str(bbox), "(xmin, ymin, xmax, ymax)")
         if max_quality not in (None, 1, 2, 3, 4):
-            raise UsageError("E-API-01", "invalid max_quality", found=repr(max_quality), expected="1, 2, 3 or 4")
+            raise invalid_argument("max_quality", repr(max_quality), "1, 2, 3 or 4")
         if max_sigma is not None and not (isinstance(_plain(max_sigma), int | float) and max_sigma > 0.0):
-            raise UsageError("E-API-01", "invalid max_sigma", found=repr(max_sigma), expected="metres above 0")
+            raise invalid_argument("max_sigma", repr(max_sigma), "metres above 0")
 
         def select(table: pa.Table) -> pa.Table:
             if max_quality is not None:
@@ -398,7 +398,7 @@ def _listener(*, progress: bool) -> Callable[[str], None]:
 
 def _path(location: Location) -> Path:
     if not isinstance(location, str | os.PathLike) or "\0" in str(location):
-        raise UsageError("E-API-01", "invalid path", found=repr(location), expected="a text or a Path")
+        raise invalid_argument("path", repr(location), "a text or a Path")
     refuse_url(location)
     return Path(location).expanduser().absolute()
 
@@ -422,12 +422,7 @@ def _export_file(arguments: Mapping[str, Any]) -> ExportFile:
 
 def _jobs(jobs: int | None) -> int:
     if jobs is not None and not (isinstance(jobs, int | np.integer) and jobs >= 1):
-        raise UsageError(
-            "E-API-01",
-            "invalid jobs",
-            found=repr(jobs),
-            expected="at least 1, or None for one per core, if the memory allows",
-        )
+        raise invalid_argument("jobs", repr(jobs), "at least 1, or None for one per core, if the memory allows")
     with _quietly():
         return int(choose_jobs(jobs))
 

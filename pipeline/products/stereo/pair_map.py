@@ -8,7 +8,7 @@ import cv2
 import numpy as np
 from numpy.typing import ArrayLike
 
-from epitransfer.pipeline.core.errors import UsageError
+from epitransfer.pipeline.core.errors import invalid_argument
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats, Singles
 from epitransfer.pipeline.core.geometry.poses import CameraPose, RelativePose
 from epitransfer.pipeline.core.geometry.transfer import VirtualView, transfer_depths_with_sigma
@@ -52,7 +52,7 @@ def depth_map_from_pair(
     `max_image_px`, by default as in the stage `dense`; the result always has the size of the image.
     """
     if max_image_px is not None and not 64 <= max_image_px < np.inf:
-        raise UsageError("E-API-01", "invalid max_image_px", found=repr(max_image_px), expected="None, or at least 64")
+        raise invalid_argument("max_image_px", repr(max_image_px), "None, or at least 64")
     pair = orient_pair(ref_image, src_image, camera, ref_pose, src_pose, sigma_m, sigma_deg)
     return compute_pair_map(pair, max_image_px and int(max_image_px), DENSE_OPTIONS)
 

@@ -50,7 +50,8 @@ class PlainPixels:
         if not is_inner.any():
             return np.zeros_like(self.inverse)
         is_near = ~_shrink(~is_inner, options.plain_radius_px + options.plain_rim_px)
-        count, regions = cv2.connectedComponents((is_near & self.is_plain).view(np.uint8), connectivity=4)
+        count, labels = cv2.connectedComponents((is_near & self.is_plain).view(np.uint8), connectivity=4)
+        regions = labels.astype(np.intp)
 
         def find_largest(values: AnyArray, among: Bools) -> Singles:
             largest = np.zeros(count, f32)

@@ -23,6 +23,7 @@ from epitransfer.pipeline.core.geometry.rotations import (
     quaternion_from_rotation,
     rotation_from_quaternion,
 )
+from epitransfer.pipeline.core.points.reprojection import run_transform
 from epitransfer.pipeline.example.example import camera_yaml
 from epitransfer.pipeline.ingest.settings import IngestConfig
 from epitransfer.stages.commands.app import run as command_line
@@ -168,7 +169,7 @@ def video(film: bytes, tmp_path: Path) -> Path:
 
 def ingest(place: Path, **keys: Any) -> Recorder:
     keys = {"camera": str(place / "camera.yaml"), "frame_spacing_m": 2.0} | keys
-    context = Recorder()
+    context = Recorder(keys.get("crs", "auto"))
     run(IngestConfig(**{key: value for key, value in keys.items() if value is not None}), context)  # type: ignore[arg-type]
     return context
 
@@ -293,6 +294,18 @@ def test_no_attitude_anywhere(video: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("has_table", [False, True])
+def test_the_takeoff_height_places_subtitles_and_flight_tables(video: Path, tmp_path: Path, has_table: bool) -> None:
+    subtitles(video, air_cue if has_table else rtk_cue, 0.1)
+    table = str(airdata(tmp_path / "flight.csv")) if has_table else None
+    crs = "EPSG:32632+5773"
+    found = ingest(tmp_path, videos=str(video), logs=table, takeoff_height_m=350.0, crs=crs)
+    rows = found.rows("frames")
+    centres = np.array([[row["east_m"], row["north_m"], row["up_m"]] for row in rows])
+    heights_m = run_transform(crs, None, found.known).crs_from_enu(centres)[:, 2]
+    assert heights_m == pytest.approx(350.0 + way([number(row) / 10.0 for row in rows])[:, 2], abs=0.05)
+
+
 def test_the_gimbal_of_a_flight_table_by_the_places_of_the_subtitles(video: Path, tmp_path: Path) -> None:
     subtitles(video, air_cue, 0.1)
     found = ingest(tmp_path, videos=str(video), logs=str(airdata(tmp_path / "flight.csv")))

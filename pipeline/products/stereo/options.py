@@ -149,7 +149,6 @@ class DenseOptions:
     # Limits within the rule of plain regions.
     plain_radius_px: int = 10  # A region is wide if guesses fill a square that reaches so far from its middle
     plain_rim_px: int = 7  # The windows of the coarser searches lend it the depth of its outline this far
-    plain_guessed_share: float = 0.75  # With fewer guesses, a region has texture enough
     cut_sigma: float = 0.05  # Of a region that the photo cuts off, as a share of the depth
 
     # Limits within the test for rivals. A misfit is one minus the mean correlation with the sources.

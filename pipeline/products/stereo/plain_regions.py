@@ -68,10 +68,7 @@ class PlainPixels:
         around = cv2.erode(self.inverse, _square(_HALF_WINDOW))
         beyond *= find_largest(self.inverse - around, (regions > 0) & (around > 0.0)) < beyond
 
-        # Among many matches, the region has a faint texture, which would show an edge.
-        guesses = np.bincount(regions[self._is_gap], minlength=count)
-        is_bare = guesses > options.plain_guessed_share * np.bincount(regions.ravel())
-        sigma = np.maximum(behind, beyond[regions]) * is_bare[regions]
+        sigma = np.maximum(behind, beyond[regions])
         # The pixels of the outline itself are not plain.
         return np.asarray(cv2.dilate(sigma, _square(_HALF_WINDOW)), f32)
 

@@ -116,7 +116,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        44,
+        45,
         RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -221,7 +221,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        28,
+        29,
         ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),

@@ -71,6 +71,8 @@ _FORM_LIKENESS = 0.5
 _DOMING_SHARE = 0.05
 # Photos and survey both round the relief off. One of them may do so by this multiple of `SurveyErrors.rounding_m`.
 _ROUNDINGS = 3.0
+# The slopes of a terrain model may all lie too high or too low, as do the tops of cells of so many steps.
+_BANK_STEPS = 0.5
 _EXPLAINED_SIGMAS = 2.0
 # The height of a point on a flatter ray tells little about the error of its depth.
 _FLATTEST_SINE = 0.2
@@ -526,7 +528,7 @@ def _linearise(
     """The derivatives (m, 7 + k) of the distances that are used, and these distances (m,), in sigmas.
 
     The last k columns are errors of one sigma that are no similarity: the tops of cells, a stretch of the relief,
-    doming, two more effects of the survey's resolution, eaves, and whatever only the noise of the slopes seems to show.
+    doming, three more effects of the survey's resolution, eaves, and whatever only the noise of the slopes seems to show.
     """
     rows = np.flatnonzero(found.unchanged | found.under_edge)
     is_level = found.even & ~found.on_wall
@@ -536,7 +538,10 @@ def _linearise(
     of_survey = found.of_survey
     of_map_m = np.column_stack([MOST_STRETCH * relief_m, _DOMING_SHARE * surface.distance_m * terms[:, 3:]])
     by_tops_m = -_measure_cell_rise(surface, found)
-    shapes_m = np.column_stack([by_tops_m, of_map_m, _ROUNDINGS * of_survey.rounding_m, of_survey.hidden_m])
+    # Both banks of a ditch may lie too low. That would pass for a wider ditch, and so for a scale.
+    by_banks_m = surface.is_terrain * measure_rise_m(found.upward[:, :2], _BANK_STEPS * surface.step_m)
+    by_resolution_m = np.column_stack([_ROUNDINGS * of_survey.rounding_m, of_survey.hidden_m, by_banks_m])
+    shapes_m = np.column_stack([by_tops_m, of_map_m, by_resolution_m])
     shapes_m = _remove_plane(shapes_m, terms[:, :3], is_level)
     design = np.column_stack(
         [similarity_terms(around_m, found.upward), found.upward[:, 2:] * shapes_m, EAVES_M * found.under_edge]

@@ -39,7 +39,7 @@ from epitransfer.pipeline.refine.control.reference_surface import (
     ReferenceSurface,
     SurfaceComparison,
 )
-from epitransfer.pipeline.refine.control.surface_errors import ALIKE, N_SIMILARITY, similarity_terms
+from epitransfer.pipeline.refine.control.surface_errors import ALIKE, N_SIMILARITY, similarity_terms, strain_terms
 from epitransfer.pipeline.refine.control.surface_shift import SEARCH_M, measure_likeness, quadratic_terms
 from epitransfer.pipeline.refine.control.survey_errors import SurveyErrors, is_coarse, measure_rise_m
 
@@ -390,6 +390,12 @@ def _fit_freely(
         by_weights = np.sum((of_points @ gain) ** 2, axis=0) / ALIKE
         covariance += np.diag(np.maximum(by_weights - np.diag(covariance), 0.0) / 2.0)
     covariance += by_priors @ by_priors.T
+
+    # A strained map has no single similarity. It is open by as much as it changes when the strain is free.
+    strains = strain_terms(places - places.mean(axis=0), design[: len(places), :3])
+    strains = np.pad(strains, ((0, len(design) - len(places)), (0, 0)))
+    strained = _find_step(np.hstack([design, strains]), residuals, now, expected, sigma)[0]
+    covariance[_IN_PLAN, _IN_PLAN] += (strained[_IN_PLAN] - step[_IN_PLAN]) ** 2
     tops = Estimate(value=values[_TOPS], sigma=np.sqrt(covariance[_TOPS, _TOPS]))
     return now + values[:N_SIMILARITY], covariance[:N_SIMILARITY, :N_SIMILARITY], tops
 

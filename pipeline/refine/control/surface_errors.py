@@ -20,6 +20,8 @@ _SHARED_NOISE = 0.1
 ALIKE = 3.0
 """Neighbouring groups may share errors too, so this many count as one in a weight. Measured on rendered sites."""
 _ROUNDS = 30
+# The sigmas of a map's shear in plan, and of the lean of its plumb lines.
+_STRAIN, _LEAN = 0.007, 0.02
 # A variance keeps at least this share in each round.
 _LEAST_STEP = 0.1
 
@@ -64,6 +66,17 @@ def _estimate_shared_variances(mean_m: Floats, noise_m2: Floats, own_m2: Floats,
         factors = stated * (found / stated) ** (counts / (counts + _STATED_BLOCKS))
     # A group that is far off loses its weight, as a point does.
     return np.asarray(factors @ parts + (mean_m / OUTLIER_SIGMAS) ** 2 * (squares == OUTLIER_SIGMAS**2), np.float64)
+
+
+def strain_terms(around_m: Floats, normals: Floats) -> Floats:
+    """(n, 4) how far one sigma of each strain and lean of a map moves its points (n, 3) along some normals (n, 3).
+
+    A wrong focal length distorts an oblique strip so. A similarity would then depend on where the slopes lie.
+    """
+    east, north, up = around_m.T
+    to_east, to_north, _ = normals.T
+    strain = np.column_stack([east * to_east - north * to_north, north * to_east + east * to_north])
+    return np.hstack([_STRAIN * strain, _LEAN * up[:, None] * normals[:, :2]])
 
 
 def similarity_terms(around: Floats, upward: Floats) -> Floats:

@@ -113,6 +113,19 @@ def test_a_stretched_and_domed_relief_is_no_scale_but_remains():
     assert found.remaining.heights.rms_m == pytest.approx(0.19, abs=0.03)
 
 
+@slow
+def test_a_sheared_map_with_slopes_on_one_side_has_its_shift_within_the_sigmas():
+    def ground(xy):
+        return hills(xy) * np.clip(xy[:, 0] / 15.0, 0.0, 1.0)
+
+    def shear(points):
+        return points + 0.01 * (points - points.mean(axis=0))[:, [1, 0, 2]] * (1.0, 1.0, 0.0)
+
+    found, _ = register(ground, change=shear)
+    assert not list_open(found)
+    assert_right(found)
+
+
 def measure_beside_laser(returns, points):
     surface = ReferenceSurface(returns, None, DISTANCE_M, is_laser=True)
     fit = register_map(surface, points, np.tile(NOISE_M**2 * np.eye(3), (len(points), 1, 1)))

@@ -390,14 +390,18 @@ def _fit_freely(
         by_weights = np.sum((of_points @ gain) ** 2, axis=0) / ALIKE
         covariance += np.diag(np.maximum(by_weights - np.diag(covariance), 0.0) / 2.0)
     covariance += by_priors @ by_priors.T
-
-    # A strained map has no single similarity. It is open by as much as it changes when the strain is free.
-    strains = strain_terms(places - places.mean(axis=0), design[: len(places), :3])
-    strains = np.pad(strains, ((0, len(design) - len(places)), (0, 0)))
-    strained = _find_step(np.hstack([design, strains]), residuals, now, expected, sigma)[0]
-    covariance[_IN_PLAN, _IN_PLAN] += (strained[_IN_PLAN] - step[_IN_PLAN]) ** 2
+    covariance[_IN_PLAN, _IN_PLAN] += _measure_strain(equations, sigma)[_IN_PLAN] ** 2
     tops = Estimate(value=values[_TOPS], sigma=np.sqrt(covariance[_TOPS, _TOPS]))
     return now + values[:N_SIMILARITY], covariance[:N_SIMILARITY, :N_SIMILARITY], tops
+
+
+def _measure_strain(equations: _Equations, sigma: Floats) -> Floats:
+    """(7,) by how much the similarity that the planes give changes if the map may also be sheared, and may lean."""
+    places, design, residuals, now, expected = equations
+    of_planes = design[: len(places)]
+    strained = np.hstack([of_planes, strain_terms(places - places.mean(axis=0), of_planes[:, :3])])
+    steps = (_find_step(one, residuals[: len(places)], now, expected, sigma)[0] for one in (strained, of_planes))
+    return np.asarray(np.subtract(*(step[:N_SIMILARITY] for step in steps)), np.float64)
 
 
 def _measure_distortion(around_m: Floats, found: SurfaceComparison, left_m: Floats, shared_m: float) -> Floats:

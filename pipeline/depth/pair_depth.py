@@ -221,6 +221,8 @@ def orient_pair(
         _check_conventions(pair)
     if found is None and pair.choices.view is not VirtualView.ADAPTIVE and pair.baseline_m > 0.0:
         _check_virtual_view(pair, spacing_px)
+    if found is None and choices.matches is not None and pair.baseline_m > 0.0:
+        _check_pose_sigmas(pair, choices.matches)
     if found is None:
         raise EmptyResultError(
             "E-DEPTH-01", "the two images give no depths",
@@ -374,6 +376,19 @@ def _check_conventions(pair: _ImagePair) -> None:
                 "E-DEPTH-01", "the poses do not fit the images", found=f"they fit if they are {name}",
                 expected="world_from_cam, with camera axes right, down, forward", hint=remedy,
             )  # fmt: skip
+
+
+def _check_pose_sigmas(pair: _ImagePair, matches: Matches) -> None:
+    """Raises an error if only the sigmas of the poses keep the matches from giving depths."""
+    exact = PoseSigmas(*np.full((2, 3), _LEAST_SIGMA))
+    ref, src = (replace(pose, own=exact) for pose in pair.poses)
+    if replace(pair, poses=(ref, src)).depths(matches):
+        raise EmptyResultError(
+            "E-DEPTH-01", "the poses are too uncertain for any depth",
+            found="the matches fit the poses, but do not make them more accurate",
+            expected=f"depths with a sigma under {100.0 * _MAX_RELATIVE_SIGMA:.0f} %",
+            hint="give a smaller sigma_deg, sigma_m or sigma_px if that is true; or cameras that are farther apart",
+        )  # fmt: skip
 
 
 def _check_virtual_view(pair: _ImagePair, spacing_px: float) -> None:

@@ -266,3 +266,15 @@ def test_any_other_camera_is_refused(change):
 def test_any_other_pose_is_refused(arguments):
     with pytest.raises(UsageError, match="invalid"):
         CameraPose(*arguments)
+
+
+def test_matches_on_a_wall_name_the_sigmas_of_the_poses_as_the_cause():
+    """A small turn moves them as a change of the wall's distance does."""
+    camera = Camera("pinhole", width=640, height=480, fx=600, fy=600, cx=319.5, cy=239.5)
+    poses = [CameraPose(rotation=np.eye(3), centre=[east_m, 0, 0]) for east_m in (0, 1)]
+    pixels = np.random.default_rng(0).uniform((40, 10), (630, 470), (300, 2))
+    matches = pixels, pixels - [30, 0]
+    with pytest.raises(EmptyResultError, match="too uncertain"):
+        depth_from_pair(None, None, camera, *poses, matches=matches)
+    found = depth_from_pair(None, None, camera, *poses, sigma_deg=0.1, matches=matches)
+    assert found.depth_m == pytest.approx(20.0, rel=1e-3)

@@ -20,8 +20,9 @@ pytestmark = [
     pytest.mark.skipif(shutil.which("make") is None, reason="no make"),
 ]
 
-# python.md runs as one script in test_manual.py.
-PAGES = [page for page in (PROJECT / "README.md", *list_task_pages()) if page.name != "python.md"]
+# The first runs as one script in test_manual.py, and test_user_matcher.py has the modules of the second.
+TESTED_APART = ("python.md", "own_matcher.md")
+PAGES = [page for page in (PROJECT / "README.md", *list_task_pages()) if page.name not in TESTED_APART]
 PAGES += [page for page in sorted((DOCS / "details").glob("*.md")) if "command" in dict(read_examples(page))]
 # `.ci/run` makes the environment and runs the tests; test_make.py has `make example`.
 SETUP = ("python3 -m venv ", ". .venv/bin/activate", "make example", "make test")

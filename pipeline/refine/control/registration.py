@@ -538,7 +538,8 @@ def _linearise(
     """The derivatives (m, 7 + k) of the distances that are used, and these distances (m,), in sigmas.
 
     The last k columns are errors of one sigma that are no similarity: the tops of cells, a stretch of the relief,
-    doming, three more effects of the survey's resolution, eaves, and whatever only the noise of the slopes seems to show.
+    doming, two more effects of the survey's resolution, eaves, whatever only the noise of the slopes seems to show,
+    and banks.
     """
     rows = np.flatnonzero(found.unchanged | found.under_edge)
     is_level = found.even & ~found.on_wall
@@ -548,10 +549,7 @@ def _linearise(
     of_survey = found.of_survey
     of_map_m = np.column_stack([MOST_STRETCH * relief_m, _DOMING_SHARE * surface.distance_m * terms[:, 3:]])
     by_tops_m = -_measure_cell_rise(surface, found)
-    # Both banks of a ditch may lie too low. That would pass for a wider ditch, and so for a scale.
-    by_banks_m = surface.is_terrain * measure_rise_m(found.upward[:, :2], _BANK_STEPS * surface.step_m)
-    by_resolution_m = np.column_stack([_ROUNDINGS * of_survey.rounding_m, of_survey.hidden_m, by_banks_m])
-    shapes_m = np.column_stack([by_tops_m, of_map_m, by_resolution_m])
+    shapes_m = np.column_stack([by_tops_m, of_map_m, _ROUNDINGS * of_survey.rounding_m, of_survey.hidden_m])
     shapes_m = _remove_plane(shapes_m, terms[:, :3], is_level)
     design = np.column_stack(
         [similarity_terms(around_m, found.upward), found.upward[:, 2:] * shapes_m, EAVES_M * found.under_edge]
@@ -561,7 +559,10 @@ def _linearise(
     noise = found.slope_sigma[rows] / sigma_m
     by_noise = np.vstack([similarity_terms(around_m[rows], np.outer(noise, axis)) for axis in np.eye(3)[:2]])
     blind = _find_blind_columns(design, by_noise, _list_unknown(surface))
-    return np.hstack([design, blind]), found.above_m[rows] / sigma_m
+    # Both banks of a ditch may lie too low. That would pass for a wider ditch, and so for a scale.
+    banks_m = surface.is_terrain * measure_rise_m(found.upward[:, :2], _BANK_STEPS * surface.step_m)
+    banks_m = _remove_plane(banks_m, terms[:, :3], is_level)
+    return np.column_stack([design, blind, banks_m[rows] / sigma_m]), found.above_m[rows] / sigma_m
 
 
 def _add_forms(design: Floats, residuals: Floats, forms: FormFit, now: Floats) -> tuple[Floats, Floats]:

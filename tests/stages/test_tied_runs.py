@@ -160,7 +160,9 @@ def test_score_verdict_and_report_show_a_turn_of_the_map(run, small_flight, retu
     assert abs(turn["value"] - own_deg - 3.0) < 2.5 * turn["sigma"] < 1.5
     assert metrics["coverage"]["tiles"] == [{"file": "turned.laz", "state": "used", "reason": None}]
     assert re.search(r"Map is off the reference: it is [\d.]+ m off horizontally", done.stdout)
-    said = re.search(r"turned (\S+) ± \S+ degrees anticlockwise", " ".join(done.stdout.split()))
+    # The summary of `run` fills one screen, so a long path of the folder leaves no room for the shift.
+    summary = epitransfer("status", run, "--verbose").stdout
+    said = re.search(r"turned (\S+) ± \S+ degrees anticlockwise", " ".join(summary.split()))
     assert float(said[1]) == pytest.approx(turn["value"], abs=0.05)
     page = (run / "report" / "index.html").read_text(encoding="utf-8")
     assert all(words in page for words in ("Map against the reference", "Tiles used", "Absolute horizontal"))

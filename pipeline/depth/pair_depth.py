@@ -219,10 +219,11 @@ def orient_pair(
     found = pair.find_depths(spacing_px) if pair.baseline_m > 0.0 else None
     if pair.baseline_m > 0.0 and not (found and found.is_confirmed):
         _check_conventions(pair)
-    if found is None and pair.choices.view is not VirtualView.ADAPTIVE and pair.baseline_m > 0.0:
-        _check_virtual_view(pair, spacing_px)
-    if found is None and choices.matches is not None and pair.baseline_m > 0.0:
-        _check_pose_sigmas(pair, choices.matches)
+    if found is None and pair.baseline_m > 0.0:
+        if choices.view is not VirtualView.ADAPTIVE:
+            _check_virtual_view(pair, spacing_px)
+        if choices.matches is not None:
+            _check_pose_sigmas(pair, choices.matches)
     if found is None:
         raise EmptyResultError(
             "E-DEPTH-01", "the two images give no depths",

@@ -50,7 +50,8 @@ def without_surveyed_points(flight, run, *settings):
     """The whole workflow of the example, but for the control points of its score."""
     text = re.sub(r"(?m)^control_.*\n", "", (flight / "workflow.toml").read_text())
     (run.parent / "bare.toml").write_text(text.replace('"photos"', json.dumps(str(flight / "photos"))))
-    return epitransfer("run", run.parent / "bare.toml", "--out", run, *(f"--set={one}" for one in settings))
+    # From there, the summary has short paths. Long ones would push rows off its one screen.
+    return epitransfer("run", "bare.toml", "--out", run, *(f"--set={one}" for one in settings), cwd=run.parent)
 
 
 def heights_above(run, returns):
@@ -160,9 +161,7 @@ def test_score_verdict_and_report_show_a_turn_of_the_map(run, small_flight, retu
     assert abs(turn["value"] - own_deg - 3.0) < 2.5 * turn["sigma"] < 1.5
     assert metrics["coverage"]["tiles"] == [{"file": "turned.laz", "state": "used", "reason": None}]
     assert re.search(r"Map is off the reference: it is [\d.]+ m off horizontally", done.stdout)
-    # The summary of `run` fills one screen, so a long path of the folder leaves no room for the shift.
-    summary = epitransfer("status", run, "--verbose").stdout
-    said = re.search(r"turned (\S+) ± \S+ degrees anticlockwise", " ".join(summary.split()))
+    said = re.search(r"turned (\S+) ± \S+ degrees anticlockwise", " ".join(done.stdout.split()))
     assert float(said[1]) == pytest.approx(turn["value"], abs=0.05)
     page = (run / "report" / "index.html").read_text(encoding="utf-8")
     assert all(words in page for words in ("Map against the reference", "Tiles used", "Absolute horizontal"))

@@ -400,8 +400,10 @@ def _measure_strain(equations: _Equations, sigma: Floats) -> Floats:
     places, design, residuals, now, expected = equations
     of_planes = design[: len(places)]
     strained = np.hstack([of_planes, strain_terms(places - places.mean(axis=0), of_planes[:, :3])])
-    steps = (_find_step(one, residuals[: len(places)], now, expected, sigma)[0] for one in (strained, of_planes))
-    return np.asarray(np.subtract(*(step[:N_SIMILARITY] for step in steps)), np.float64)
+    distances = residuals[: len(places)]
+    with_strain, _ = _solve(strained, distances, now, expected, sigma)
+    without_strain, _ = _solve(of_planes, distances, now, expected, sigma)
+    return with_strain - without_strain
 
 
 def _measure_distortion(around_m: Floats, found: SurfaceComparison, left_m: Floats, shared_m: float) -> Floats:

@@ -306,6 +306,7 @@ def test_the_takeoff_height_places_subtitles_and_flight_tables(video: Path, tmp_
     assert heights_m == pytest.approx(350.0 + way([number(row) / 10.0 for row in rows])[:, 2], abs=0.05)
 
 
+@pytest.mark.slow
 def test_the_gimbal_of_a_flight_table_by_the_places_of_the_subtitles(video: Path, tmp_path: Path) -> None:
     subtitles(video, air_cue, 0.1)
     found = ingest(tmp_path, videos=str(video), logs=str(airdata(tmp_path / "flight.csv")))

@@ -17,7 +17,7 @@ from epitransfer.pipeline.core.geometry.poses import relative_pose
 from epitransfer.pipeline.core.progress import count_item
 from epitransfer.pipeline.core.workers.executors import release_freed_memory
 from epitransfer.pipeline.inputs.images.recent_photos import RecentPhotos
-from epitransfer.pipeline.match.features import prefetch, store_features
+from epitransfer.pipeline.match.features import store_features
 from epitransfer.pipeline.match.guides import GuidedPair
 from epitransfer.pipeline.match.matcher import SearchLimits
 from epitransfer.pipeline.match.matcher_factory import MatcherOptions
@@ -109,8 +109,8 @@ class TrackMatcher:
         return load(pair.ref), load(pair.src)
 
     def _track(self, tracker: Tracker, pairs: Sequence[GuidedPair]) -> Iterator[tuple[Matches, str]]:
-        photos = prefetch(partial(self._load_pair, tracker), pairs)
-        for pair, (ref, src) in zip(pairs, photos, strict=True):
+        for pair in pairs:
+            ref, src = self._load_pair(tracker, pair)
             tracked = tracker.match(ref, src)
             found = [(drop_hidden_matches(tracked, pair.ref, pair.src), TRACK)]
             if pair.is_needed and tracker.is_lost(ref, found[0][0]):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
 
 from epitransfer.pipeline.core.export_settings import OWN_PRODUCT, ProductOptions
@@ -11,6 +12,7 @@ from epitransfer.pipeline.core.files.layout import PRODUCTS
 from epitransfer.pipeline.core.flight import numpy_columns
 from epitransfer.pipeline.core.geodesy.units import metres_per_unit
 from epitransfer.pipeline.core.points.selection import NearPoints, describe_points, select_quality
+from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.products.rasters.array_store import ArrayStore
 from epitransfer.pipeline.products.rasters.coverage import describe_cover
 from epitransfer.pipeline.products.rasters.flown_ground import FLOWN_FILE, find_flown_ground
@@ -60,13 +62,13 @@ def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_P
         outside_share=outside_share,
         **asdict(coverage),
     )
-    if options == OWN_PRODUCT and surface.site and (flown := _measure_flown_ground(folder, surface, output)):
+    if options == OWN_PRODUCT and surface.site and (flown := _measure_flown_ground(folder, surface, output, context)):
         facts |= SurfaceFacts(flown=flown)
     context.record_facts(facts)
     return f"cells of {cell_m:.3g} m from {describe_points(points)}; {coverage}{describe_cover(facts)}"
 
 
-def _measure_flown_ground(folder: DeclaredRun, surface: Surface, output: Path) -> FlownCoverage | None:
+def _measure_flown_ground(folder: DeclaredRun, surface: Surface, output: Path, work: Work) -> FlownCoverage | None:
     """Writes what is covered and what is missing. None if two photos see no ground, or the run lacks its range."""
     depths = folder.facts.depth
     if not (depths.distance_m and (range_m := depths.near_m or depths.range_m)):
@@ -79,7 +81,7 @@ def _measure_flown_ground(folder: DeclaredRun, surface: Surface, output: Path) -
         area = read_whole_area(Path(file), surface.points)
     flight, n_given = load_all_photos(folder)
     photos = list(place_photos(flight, load_transform(folder, surface.points)))
-    ground = find_flown_ground(photos, surface, depths.distance_m, range_m, area)
+    ground = find_flown_ground(photos, surface, depths.distance_m, range_m, area, partial(work.map_each, label="views"))
     if not len(ground.covered):
         return None
     ground.save(output / FLOWN_FILE)

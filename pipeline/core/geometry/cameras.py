@@ -146,6 +146,7 @@ def _kernels() -> Any:
     return import_module("epitransfer.pipeline.core.geometry.lens_kernels")
 
 
+@lru_cache(maxsize=256)
 def _numbers(camera: Camera) -> tuple[Any, Floats]:
     """The `Lens` and the residual distortion for the compiled loops."""
     fisheye = camera.model == "fisheye"

@@ -7,10 +7,12 @@ its weight.
 from __future__ import annotations
 
 import numpy as np
-from scipy.sparse import csr_matrix, identity
+from scipy.sparse import csc_matrix
 from scipy.sparse.linalg import splu
 
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
+from epitransfer.pipeline.core.geometry.groups import sum_by_group
+from epitransfer.pipeline.core.geometry.robust_fit import find_median
 
 # Of Cauchy's loss, in sigmas.
 ROBUST_SCALE = 2.5
@@ -37,10 +39,13 @@ def average_differences(ends: Ints, differences: Floats, sigma: Floats, votes: F
 
 def fit_differences(ends: Ints, differences: Floats, weights: Floats) -> Floats:
     """Values (n, d) at the nodes of a graph, from the differences (m, d) along its edges (m, 2): second minus first."""
-    incidence = csr_matrix((np.tile([-1.0, 1.0], len(ends)), ends.ravel(), np.arange(0, ends.size + 1, 2)))
-    weighted = csr_matrix(incidence.T.multiply(weights / np.median(weights)))
-    laplacian = weighted @ incidence + 1e-10 * identity(incidence.shape[1])
-    values = splu(laplacian.tocsc(), "MMD_AT_PLUS_A", 0.0, options={"SymmetricMode": True}).solve(
-        weighted @ differences
-    )
+    weights = weights / find_median(weights)
+    degree = np.bincount(ends.ravel(), weights.repeat(2))
+    nodes = np.arange(len(degree))
+    first, second = ends.T
+    places = np.concatenate([first, second, nodes]), np.concatenate([second, first, nodes])
+    laplacian = csc_matrix((np.concatenate([-weights, -weights, degree + 1e-10]), places))
+    pulls = weights[:, None] * differences
+    right = sum_by_group(np.vstack([-pulls, pulls]), ends.T.ravel())
+    values = splu(laplacian, "MMD_AT_PLUS_A", 0.0, options={"SymmetricMode": True}).solve(right)
     return np.asarray(values - values.mean(axis=0))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import lru_cache, partial
 
 import numpy as np
 
@@ -53,6 +53,8 @@ _ROUNDS = 4
 _ROLLS_RAD = np.radians(np.arange(0.0, 360.0, 10.0))
 # Information that keeps the sigmas of what is open finite.
 _FLOOR = 1e-2
+# The step of a numerical derivative: rad, or a share of the scale.
+_NUDGE = 1e-8
 _UP = np.array([0.0, 0.0, 1.0])
 
 
@@ -226,13 +228,15 @@ class _SharedErrors:
         return cls(effects, prior_sigmas, rows, sigma_m, np.asarray(gain, np.float64))
 
     def explain(self, errors_m: Floats) -> tuple[Floats, Floats]:
-        """The unknowns (c,) that explain the errors (n, 3) of the positions best, and what they leave."""
-        values = self.gain @ errors_m[self.rows].ravel()
-        return values, errors_m - self.effects @ values
+        """The unknowns (..., c) that explain the errors (..., n, 3) of the positions best, and what they leave."""
+        values = errors_m[..., self.rows, :].reshape(*errors_m.shape[:-2], -1) @ self.gain.T
+        return values, errors_m - np.inner(values, self.effects)
 
     def residuals(self, errors_m: Floats) -> Floats:
+        """(t, r) for the errors (t, n, 3) of several trials."""
         values, left_m = self.explain(errors_m)
-        return np.append(left_m[self.rows] / self.sigma_m, values / self.prior_sigmas)
+        of_positions = left_m[:, self.rows] / self.sigma_m
+        return np.hstack([of_positions.reshape(len(values), -1), values / self.prior_sigmas])
 
 
 @dataclass(frozen=True, slots=True)
@@ -262,8 +266,8 @@ class _PlacementProblem:
         turns = self._headings(rotation)
         rotation = rotation_from_vector(np.angle(np.exp(1j * turns).sum()) * _UP) @ rotation
 
-        def residuals(turn: Floats) -> Floats:
-            return self._clue_residuals(rotation_from_vector(turn) @ rotation)
+        def residuals(turns: Floats) -> Floats:
+            return self._clue_residuals(rotation_from_vector(turns) @ rotation)
 
         turn, jacobian = _minimise(residuals, 3)
         placed = Similarity(1.0, rotation_from_vector(turn) @ rotation, np.zeros(3))
@@ -286,7 +290,7 @@ class _PlacementProblem:
             yield best_rotation(np.vstack([clouds.ours, up]), np.vstack([clouds.theirs, weight * _UP]))
         line = np.linalg.svd(clouds.theirs, full_matrices=False)[2][0]
         rolled = rotation_from_vector(np.outer(_ROLLS_RAD, line)) @ by_positions
-        costs = np.array([np.sum(self._clue_residuals(one) ** 2) for one in rolled])
+        costs = np.sum(self._clue_residuals(rolled) ** 2, axis=1)
         is_minimum = (costs < np.roll(costs, 1)) & (costs <= np.roll(costs, -1))
         yield from rolled[is_minimum & (costs < costs.min() + _HOPELESS_COST / 2.0)]
 
@@ -321,16 +325,15 @@ class _PlacementProblem:
         fit = PlacementFit(placed, covariance[:3, :3], scale_sigma, noise.noise_m, misfit)
         return noise.cost, replace(fit, height_steps_m=self._select_steps(fit, noise.steps_m))
 
-    def _errors_m(self, scale: float, rotation: Floats) -> Floats:
-        """(n, 3) of the positions, with the shift of the model in them."""
-        return self.positions_m - scale * self.points @ rotation.T
+    def _errors_m(self, scale: float | Floats, rotation: Floats) -> Floats:
+        """(..., n, 3) of the positions, with the shift of the model in them."""
+        return self.positions_m - scale * self.points @ rotation.swapaxes(-1, -2)
 
-    def _residuals(self, shared: _SharedErrors, scale: float, rotation: Floats, step: Floats) -> Floats:
-        """After a step (4,) of the rotation and the scale."""
-        turned = rotation_from_vector(step[:3]) @ rotation
-        return np.append(
-            shared.residuals(self._errors_m(scale * (1.0 + step[3]), turned)), self._clue_residuals(turned)
-        )
+    def _residuals(self, shared: _SharedErrors, scale: float, rotation: Floats, steps: Floats) -> Floats:
+        """(t, r) after each of some steps (t, 4) of the rotation and the scale."""
+        turned = rotation_from_vector(steps[:, :3]) @ rotation
+        scales = scale * (1.0 + steps[:, 3, None, None])
+        return np.hstack([shared.residuals(self._errors_m(scales, turned)), self._clue_residuals(turned)])
 
     def _explain_errors(self, scale: float, rotation: Floats, usual: Bools, sigma_m: Floats) -> _Noise:
         """Splits the errors of the positions into those of the sorties and their noise, whose sigma was (3,)."""
@@ -385,20 +388,31 @@ class _PlacementProblem:
         return np.sqrt(noise_m2), np.sqrt(count * (noise_m2 / independent + self.least_m**2 / fewest))
 
     def _headings(self, rotation: Floats) -> Floats:
-        """(k,) by how much each compass would turn the model further, rad."""
-        turn = self.compass @ rotation.T
-        return np.arctan2(turn[:, 1, 0] - turn[:, 0, 1], turn[:, 0, 0] + turn[:, 1, 1])
+        """(..., k) by how much each compass would turn the model further, rad; from rotations (..., 3, 3)."""
+        east, north = rotation[..., 0, :], rotation[..., 1, :]
+        sine = east @ self.compass[:, 1].T - north @ self.compass[:, 0].T
+        cosine = east @ self.compass[:, 0].T + north @ self.compass[:, 1].T
+        return np.arctan2(sine, cosine)
 
     def _clue_residuals(self, rotation: Floats) -> Floats:
         off = self._headings(rotation) / _COMPASS_RAD
-        return np.append(self.clues.residuals(rotation[2]), off / np.sqrt((1.0 + off**2 / _COMPASS_COST) * len(off)))
+        of_compass = off / np.sqrt((1.0 + off**2 / _COMPASS_COST) * len(self.compass))
+        return np.concatenate([self.clues.residuals(rotation[..., 2, :]), of_compass], axis=-1)
 
 
 def _minimise(residuals: Callable[[Floats], Floats], count: int) -> tuple[Floats, Floats]:
-    """The unknowns (count,) near zero with the least squares, and the derivatives of the residuals there."""
+    """The unknowns (count,) near zero with the least squares, and the derivatives of the residuals there.
+
+    The function gives the residuals (t, r) of several trials (t, count), in hardly more time than those of one.
+    """
     from scipy.optimize import least_squares  # noqa: PLC0415 - slow to import, and a confirmed log needs none
 
-    found = least_squares(residuals, np.zeros(count), ftol=1e-4)
+    @lru_cache(1)
+    def linearise(*unknowns: float) -> tuple[Floats, Floats]:
+        tried = residuals(unknowns + _NUDGE * np.eye(count + 1, count))
+        return tried[-1], (tried[:-1] - tried[-1]).T / _NUDGE
+
+    found = least_squares(lambda x: linearise(*x)[0], np.zeros(count), lambda x: linearise(*x)[1], ftol=1e-4)
     return found.x, np.asarray(found.jac, np.float64)
 
 

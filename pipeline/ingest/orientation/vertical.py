@@ -128,7 +128,7 @@ class VerticalClues:
 
     def measure_cost(self, up: Floats) -> Floats:
         """(...) twice the negative logarithm of the likelihood that the unit vectors (..., 3) point up."""
-        return np.asarray(np.sum(self.residuals(up) ** 2, axis=-1))
+        return _sum_squares(self.residuals(up))
 
     def residuals(self, up: Floats) -> Floats:
         """(..., r) residuals in sigmas, if the unit vectors (..., 3) point up."""
@@ -228,15 +228,19 @@ def _turn_upright(orientations: Sequence[int]) -> Floats:
 def _limit(clue: tuple[float, float], errors: Floats) -> Floats:
     """The residuals of errors (..., d), whose squares sum to less than the largest cost (Geman and McClure)."""
     sigma, largest = clue
-    return np.asarray(errors / np.sqrt(sigma**2 + np.sum(errors**2, axis=-1, keepdims=True) / largest))
+    return np.asarray(errors / np.sqrt(sigma**2 + _sum_squares(errors)[..., None] / largest))
+
+
+def _sum_squares(values: Floats) -> Floats:
+    """(...) of values (..., d). Along a short axis, `np.sum` takes several times as long."""
+    return np.asarray(np.einsum("...i,...i->...", values, values))
 
 
 def _choose_likeliest(residuals: Floats, costs: Floats) -> Floats:
     """(..., d + 1) of the best of k rivals, which have the residuals (k, ..., d) and the prior costs (k,)."""
-    of_priors = np.sqrt(costs).reshape(-1, *[1] * (residuals.ndim - 1)) + 0.0 * residuals[..., :1]
-    residuals = np.concatenate([residuals, of_priors], axis=-1)
-    best = np.argmin(np.sum(residuals**2, axis=-1, keepdims=True), axis=0, keepdims=True)
-    return np.asarray(np.take_along_axis(residuals, best, axis=0)[0])
+    best = np.argmin(np.moveaxis(_sum_squares(residuals), 0, -1) + costs, axis=-1)
+    chosen = residuals[best, *np.indices(best.shape, sparse=True)]
+    return np.concatenate([chosen, np.sqrt(costs)[best, None]], axis=-1)
 
 
 def _pool(residuals: Floats) -> Floats:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import cv2
@@ -20,6 +21,7 @@ from epitransfer.pipeline.core.geodesy.units import metres_per_unit
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats, Singles
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.geometry.rotations import rotation_from_quaternion
+from epitransfer.pipeline.core.workers.work import Map, map_items
 from epitransfer.pipeline.products.rasters.grid import Grid, Relief
 from epitransfer.pipeline.products.rasters.gridding import resample
 from epitransfer.pipeline.products.rasters.ortho.views import find_rim_angle
@@ -29,6 +31,7 @@ from epitransfer.pipeline.products.rasters.surface import Surface
 FLOWN_FILE = "flown.npz"
 """In the output of the stage `surface`."""
 _VIEWS = 2
+_PHOTO_SHARD = 4
 # As for the site, flatter views only smear the ground.
 _FLATTEST_RAD = math.radians(20.0)
 _CELLS_PER_DISTANCE = 25
@@ -90,7 +93,12 @@ def pose_all_photos(mapped: Flight, frames: pa.Table) -> Flight:
 
 
 def find_flown_ground(
-    photos: Sequence[PlacedPhoto], surface: Surface, distance_m: float, range_m: float, area: shapely.Geometry | None
+    photos: Sequence[PlacedPhoto],
+    surface: Surface,
+    distance_m: float,
+    range_m: float,
+    area: shapely.Geometry | None,
+    run: Map = map,
 ) -> FlownGround:
     """The ground that two photos see from above and within a range, or else an area; both without masked ground.
 
@@ -98,7 +106,7 @@ def find_flown_ground(
     """
     unit_m = float(metres_per_unit(surface.points.crs)[0])
     cell = distance_m / unit_m / _CELLS_PER_DISTANCE
-    seen = _count_sightings(photos, surface.relief, cell, range_m / unit_m)
+    seen = _count_sightings(photos, surface.relief, cell, range_m / unit_m, run)
     if area is None:
         is_seen = seen.shown >= _VIEWS
         rim_rad = find_rim_angle(seen.steepest_rad[is_seen]) if is_seen.any() else 0.0
@@ -113,8 +121,8 @@ def find_flown_ground(
     return FlownGround(cell, centres, _measure_cover(surface, centres, cell))
 
 
-def _count_sightings(photos: Sequence[PlacedPhoto], relief: Relief, cell: float, reach: float) -> _Sightings:
-    views = [_look(photo.simplify(), relief, cell, reach) for photo in photos]
+def _count_sightings(photos: Sequence[PlacedPhoto], relief: Relief, cell: float, reach: float, run: Map) -> _Sightings:
+    views = map_items(run, partial(_look, relief, cell, reach), [(photo.simplify(),) for photo in photos], _PHOTO_SHARD)
     centres, is_shown, angles_rad = map(np.concatenate, zip(*views, strict=True))
     _, first, number = np.unique(_number_cells(centres, cell), return_index=True, return_inverse=True)
     steepest_rad = np.zeros(len(first))
@@ -122,7 +130,7 @@ def _count_sightings(photos: Sequence[PlacedPhoto], relief: Relief, cell: float,
     return _Sightings(centres[first], np.bincount(number), np.bincount(number, is_shown), steepest_rad)
 
 
-def _look(photo: PlacedPhoto, relief: Relief, cell: float, reach: float) -> tuple[Floats, Bools, Floats]:
+def _look(relief: Relief, cell: float, reach: float, photo: PlacedPhoto) -> tuple[Floats, Bools, Floats]:
     """The cells (n, 2) in the frame of a photo, whether each is free of masks, and its angle below the horizon."""
     east, north, up = photo.centre
     drop = max(up - float(relief.height.min()), 0.0)

@@ -8,8 +8,8 @@ import numpy as np
 from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
-from epitransfer.pipeline.core.geometry.compiled import in_place
 from epitransfer.pipeline.core.geometry.groups import label_components
+from epitransfer.pipeline.fuse.triangle_grid import TriangleGrid
 
 NEIGHBOURS = 8
 GAP = 0.02
@@ -20,6 +20,7 @@ UPRIGHT = np.array([1.0, 1.0, 3.5])
 _LINK_SPACINGS = 2.5
 # Shares of the depth: the largest scatter of ground about its plane, and the largest RMS radius of a small body.
 _SMOOTH, _SMALL_RADIUS = 0.002, 0.2
+_UP = np.array([0.0, 0.0, 1.0])
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +45,7 @@ class Bodies:
     spacing_m: float  # the usual one
     near: Ints  # (m, NEIGHBOURS + 1) each point and its neighbours
     links: Ints  # (l, 2)
-    triangles: Ints  # (t, 3)
+    triangles: TriangleGrid
     is_smooth: Bools  # (m,) whether its neighbours form a plane that is no wall
     body: Ints  # (m,)
     size: Ints  # (b,) points
@@ -80,7 +81,7 @@ def join_bodies(seen: SeenPoints) -> Bodies:
         spacing_m=float(np.median(spacing_m)),
         near=near,
         links=links,
-        triangles=_make_fans(near[:, 1:], steps_m, is_linked),
+        triangles=TriangleGrid.of(seen.xyz, _make_fans(near[:, 1:], steps_m, is_linked)),
         is_smooth=_measure_roughness(steps_m) < _SMOOTH * range_m,
         body=body,
         size=size,
@@ -110,70 +111,16 @@ def _make_fans(neighbours: Ints, steps_m: Floats, is_linked: Bools) -> Ints:
     return np.column_stack([np.nonzero(is_triangle)[0], one[is_triangle], following[is_triangle]])
 
 
-@dataclass(frozen=True, slots=True)
-class Hits:
-    """The h rays that pass a triangle."""
-
-    point: Ints  # (h,) at which each ends
-    corners: Ints  # (h, 3) of its nearest triangle
-    nearness: Floats  # (h,) at which it passes
-
-
-def pierce_triangles(view: Floats, triangles: Ints, is_ignored: Bools, ends: Ints, least_nearness: Floats) -> Hits:
-    """Tests the rays to some points, `ends` (r,), against the triangles that are nearer than a limit (r,).
-
-    `view` (m, 3) has the place of each point in an image, and a nearness that is linear in it: an inverse depth, or
-    the height in a plan. Triangles with an ignored corner do not count.
-    """
-    side = int(np.sqrt(len(ends))) + 1
-    low = view[ends, :2].min(axis=0)
-    high = view[ends, :2].max(axis=0)
-    in_cells = (view - (*low, 0.0)) * (*((side - 0.01) / np.maximum(high - low, 1e-3)), 1.0)
-    cell = in_cells[ends, :2].astype(np.int64) @ (1, side)
-    order = np.argsort(cell)
-    starts = np.searchsorted(cell[order], np.arange(side**2 + 1))
-    ends, nearness = ends[order], least_nearness[order]
-    found = np.full(len(ends), -1)
-    _find_nearest_triangles(np.ascontiguousarray(in_cells), triangles, is_ignored, ends, starts, side, nearness, found)
-    is_hit = found >= 0
-    return Hits(ends[is_hit], triangles[found[is_hit]], nearness[is_hit])
+def find_roofs(seen: SeenPoints, bodies: Bodies, points: Ints | None = None, is_ignored: Bools | None = None) -> Floats:
+    """(n,) the height of the highest triangle straight above all or some points (n,), by more than the GAP; or NaN."""
+    rows = slice(None) if points is None else points
+    starts_m = seen.xyz[rows] + np.outer(GAP * bodies.range_m[rows], _UP)
+    rise_m = np.ptp(seen.xyz[:, 2])
+    ways_m = np.broadcast_to(rise_m * _UP, starts_m.shape)
+    return starts_m[:, 2] + rise_m * bodies.triangles.pierce(starts_m, ways_m, is_ignored)
 
 
-@in_place
-def _find_nearest_triangles(
-    view: Floats, triangles: Ints, is_ignored: Bools, ends: Ints, starts: Ints, side: int, nearness: Floats, found: Ints
-) -> None:
-    """The rays are sorted by the cells of a grid. Each triangle visits those within its box."""
-    for triangle in range(len(triangles)):
-        a, b, c = triangles[triangle, 0], triangles[triangle, 1], triangles[triangle, 2]
-        if is_ignored[a] or is_ignored[b] or is_ignored[c]:
-            continue
-        ax, ay = view[a, 0], view[a, 1]
-        bx, by = view[b, 0], view[b, 1]
-        cx, cy = view[c, 0], view[c, 1]
-        area = (bx - ax) * (cy - ay) - (cx - ax) * (by - ay)
-        left = max(int(min(ax, bx, cx)), 0)
-        right = min(int(max(ax, bx, cx)), side - 1)
-        top = max(int(min(ay, by, cy)), 0)
-        bottom = min(int(max(ay, by, cy)), side - 1)
-        if area == 0.0 or left > right:
-            continue
-        for row in range(top, bottom + 1):
-            for ray in range(starts[row * side + left], starts[row * side + right + 1]):
-                x = view[ends[ray], 0] - ax
-                y = view[ends[ray], 1] - ay
-                of_b = (x * (cy - ay) - (cx - ax) * y) / area
-                of_c = ((bx - ax) * y - x * (by - ay)) / area
-                if of_b > 0.0 and of_c > 0.0 and of_b + of_c < 1.0:
-                    there = (1.0 - of_b - of_c) * view[a, 2] + of_b * view[b, 2] + of_c * view[c, 2]
-                    if there > nearness[ray]:
-                        found[ray] = triangle
-                        nearness[ray] = there
-
-
-def find_roofs(xyz: Floats, triangles: Ints, gap_m: Floats) -> Floats:
-    """(m,) the height of the highest triangle straight above each point, by more than a gap (m,); or NaN."""
-    hits = pierce_triangles(xyz, triangles, np.zeros(len(xyz), np.bool_), np.arange(len(xyz)), xyz[:, 2] + gap_m)
-    roof_m = np.full(len(xyz), np.nan)
-    roof_m[hits.point] = hits.nearness
-    return roof_m
+def find_hidden(seen: SeenPoints, bodies: Bodies, points: Ints, photo: int, is_ignored: Bools | None = None) -> Bools:
+    """(n,) whether a triangle lies before some points (n,) in a photo, by more than the GAP."""
+    ways_m = (seen.centres[photo] - seen.xyz[points]) / (1.0 + GAP)
+    return np.isfinite(bodies.triangles.pierce(seen.xyz[points] + GAP * ways_m, ways_m, is_ignored))

@@ -26,7 +26,6 @@ from epitransfer.pipeline.core.points.stac import TileFile
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.depth.first_use import CAMERA, LENS, REF, REF_PX, SRC, SRC_PX, estimate_one_depth
 from epitransfer.pipeline.depth.own_side import measure_off_side
-from epitransfer.pipeline.fuse.bodies import find_roofs
 from epitransfer.pipeline.fuse.covariances import error_factors, group_covariances
 from epitransfer.pipeline.fuse.depth_observations import DepthObservations, world_points
 from epitransfer.pipeline.fuse.ghosts import (
@@ -41,10 +40,13 @@ from epitransfer.pipeline.fuse.ghosts import (
 from epitransfer.pipeline.fuse.map_accuracy import spread_places
 from epitransfer.pipeline.fuse.observations import FusionInputs, make_observations, pair_number, write_by_tile
 from epitransfer.pipeline.fuse.tile_fusion import FusionCounts, FusionLimits, fuse_tile_with_tracks
+from epitransfer.pipeline.fuse.triangle_grid import TriangleGrid
 from epitransfer.schemas import GHOSTS
 
 # Tiles with up to so many points are searched for ghosts together. Each search repeats the work on its margin.
 _POINTS_AT_ONCE = 120_000
+# A smaller map has groups with this share of its points, so that several cores can search it.
+_GROUP_SHARE = 0.4
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +111,8 @@ def fuse_depths(
         seen = set().union(*(frames[outline.tile] for outline in (*group, *others)))
         return group, others, scene.subset(names[frame] for frame in sorted(seen))
 
-    groups = _group_tiles(outlines)
+    n_points = sum(outline.n_points for outline in outlines)
+    groups = _group_tiles(outlines, min(_GROUP_SHARE * n_points, _POINTS_AT_ONCE))
     by_group = work.map_each(partial(_finish_group, folders), map(surround, groups), "ghosts", total=len(groups))
     finished = list(chain.from_iterable(by_group))
     if not parquet_files(folders.ghosts):
@@ -146,16 +149,16 @@ def _fuse_tile(
     return _Outline(tile, np.array([places_m.min(axis=0), places_m.max(axis=0)]), margin_m, points.num_rows), counts
 
 
-def _group_tiles(outlines: list[_Outline]) -> list[list[_Outline]]:
+def _group_tiles(outlines: list[_Outline], most_points: float) -> list[list[_Outline]]:
     """Halves the points along the longer side, until each group is small or has one tile."""
-    if len(outlines) <= 1 or sum(outline.n_points for outline in outlines) <= _POINTS_AT_ONCE:
+    if len(outlines) <= 1 or sum(outline.n_points for outline in outlines) <= most_points:
         return [outlines] if outlines else []
     middles = np.array([outline.box.mean(axis=0) for outline in outlines])
     axis = np.argmax(np.ptp(middles, axis=0))
     in_turn = [outlines[row] for row in np.argsort(middles[:, axis], kind="stable")]
     so_far = np.cumsum([outline.n_points for outline in in_turn])
     half = 1 + np.argmin(np.abs(so_far[:-1] - so_far[-1] / 2.0))
-    return _group_tiles(in_turn[:half]) + _group_tiles(in_turn[half:])
+    return _group_tiles(in_turn[:half], most_points) + _group_tiles(in_turn[half:], most_points)
 
 
 def _finish_group(
@@ -205,4 +208,4 @@ def compile_kernels() -> None:
     measure_off_side(pixels, *np.ones((3, len(pixels))))
     errors = PoseCovariances.from_blocks(["a"], [("a", "a", np.eye(6))])
     group_covariances(error_factors(points.jacobian.astype(np.float32)), np.zeros((1, 3), np.int64), errors)
-    find_roofs(np.eye(3), np.arange(3)[None], np.zeros(3))
+    TriangleGrid.of(np.eye(3), np.arange(3)[None]).pierce(np.eye(3), np.eye(3))

@@ -20,7 +20,7 @@ from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats, S
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.points.geoparquet import COVARIANCE, coordinates
 from epitransfer.pipeline.core.points.selection import WORST_QUALITY
-from epitransfer.pipeline.fuse.bodies import GAP, SeenPoints, find_roofs, join_bodies
+from epitransfer.pipeline.fuse.bodies import SeenPoints, find_roofs, join_bodies
 from epitransfer.pipeline.fuse.mirrors import find_mirror_images
 from epitransfer.pipeline.fuse.observations import FusionInputs, read_picture
 from epitransfer.pipeline.fuse.vehicles import find_moving_points
@@ -105,7 +105,7 @@ def _test_points(seen: SeenPoints, is_drifting: Bools, scene: FusionInputs) -> G
     if len(seen.xyz) < _FEWEST_POINTS:
         return GhostFindings(cause, np.zeros(count))
     bodies = join_bodies(seen)
-    roof_m = find_roofs(seen.xyz, bodies.triangles, GAP * bodies.range_m)
+    roof_m = find_roofs(seen, bodies)
     is_mirrored = find_mirror_images(seen, bodies, roof_m, lru_cache(1)(partial(_read_grey, scene)))
     moving = find_moving_points(seen, bodies, roof_m, seen.is_good & bodies.is_in_large & ~is_mirrored)
     for name, found in (

@@ -160,9 +160,13 @@ class _Vote:
 def _find_submerged(seen: SeenPoints, bodies: Bodies, cover: _Cover, vote: _Vote) -> Bools:
     """(m,) what lies below the level of a party, and near it or joined to it; nothing if the party is too small."""
     is_below = seen.xyz[:, 2] < vote.level_m
-    apart_m, nearest = cKDTree(seen.xyz[vote.party, :2]).query(seen.xyz[is_below, :2])
+    voters_m = seen.xyz[vote.party, :2]
+    reach_m = _REACH * bodies.range_m[vote.party]
     is_near = is_below.copy()
-    is_near[is_below] = apart_m < _REACH * bodies.range_m[vote.party[nearest]]
+    for places_m, of_voters_m in zip(seen.xyz.T[:2], voters_m.T, strict=True):
+        is_near &= (places_m > np.min(of_voters_m - reach_m)) & (places_m < np.max(of_voters_m + reach_m))
+    apart_m, nearest = cKDTree(voters_m).query(seen.xyz[is_near, :2])
+    is_near[is_near] = apart_m < reach_m[nearest]
     # Water hides all that lies below it, and each mirror image has its original above it.
     is_hidden = is_near.any() and np.mean(cover.is_covered[is_near]) > _HIDDEN_SHARE
     least_share = vote.rule.least_share_if_hidden if is_hidden else vote.rule.least_share

@@ -14,7 +14,7 @@ from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.groups import rows_by_group, sum_by_group
-from epitransfer.pipeline.fuse.bodies import GAP, Bodies, SeenPoints, pierce_triangles
+from epitransfer.pipeline.fuse.bodies import GAP, Bodies, SeenPoints, find_hidden, find_roofs
 
 # A thinner body is a piece of a wall.
 _NARROWEST_M, _WIDEST_M = 0.3, 5.0
@@ -37,7 +37,7 @@ _STEEP_DESCENT = 0.5**0.5
 # A sunk body has so many points, and this share of them is seen through the ground.
 _FEWEST_SUNK, _SUNK_SHARE = 3, 0.3
 # In half the size of the box around the points that a photo shows.
-_WITHIN_VIEW, _BEYOND_VIEW = 0.9, 1.1
+_WITHIN_VIEW = 0.9
 # A photo within this share of the depth from its best one should show a body. So many must fail to.
 _NEAR_PHOTO, _LEAST_ABSENCES = 0.5, 2.0
 
@@ -123,19 +123,17 @@ def _is_seen_from_beside(seen: SeenPoints, is_wanted: Bools) -> Bools:
 def _is_seen_through_ground(seen: SeenPoints, bodies: Bodies, is_ground: Bools) -> Bools:
     """(m,) the points of small bodies whose rays pass smooth ground. Below a bridge, they pass beside it."""
     found = np.zeros(len(seen.xyz), np.bool_)
-    level = bodies.triangles[(is_ground & bodies.is_smooth)[bodies.triangles].all(axis=1)]
-    if not len(rows := np.flatnonzero((bodies.is_small & (bodies.size >= _FEWEST_SUNK))[bodies.body])):
-        return found
-    below = pierce_triangles(seen.xyz, level, found, rows, seen.xyz[rows, 2] + GAP * bodies.range_m[rows])
-    is_tested = np.isin(bodies.body, bodies.body[below.point])
-    for photo in np.unique(seen.photo[is_tested[seen.point]]).tolist():
-        shown = seen.point[seen.photo == photo]
-        view, from_middle = _look_from(seen, photo, shown)
-        is_ignored = from_middle > _BEYOND_VIEW
-        # What a photo measures itself may have holes, as a fence or a crown has.
-        is_ignored[shown] = True
-        ends = shown[is_tested[shown]]
-        found[pierce_triangles(view, level, is_ignored, ends, view[ends, 2] * (1.0 + GAP)).point] = True
+    rows = np.flatnonzero((bodies.is_small & (bodies.size >= _FEWEST_SUNK))[bodies.body])
+    is_uneven = ~(is_ground & bodies.is_smooth)
+    is_below = np.isfinite(find_roofs(seen, bodies, rows, is_uneven))
+    is_tested = np.isin(bodies.body, bodies.body[rows[is_below]], kind="table")
+    for photo, sights in rows_by_group(seen.photo).items():
+        shown = seen.point[sights]
+        if len(ends := shown[is_tested[shown]]):
+            # What a photo measures itself may have holes, as a fence or a crown has.
+            is_ignored = is_uneven.copy()
+            is_ignored[shown] = True
+            found[ends] |= find_hidden(seen, bodies, ends, photo, is_ignored)
     return found
 
 
@@ -149,12 +147,9 @@ def _count_absences(seen: SeenPoints, bodies: Bodies, suspects: Ints) -> Floats:
         is_due = np.linalg.norm(np.cross(step, line), axis=1) > _STRAIGHT
         is_due &= np.linalg.norm(step, axis=1) < _NEAR_PHOTO
         is_due &= ~np.isin(bodies.body[suspects], bodies.body[shown], kind="table")
-        if not is_due.any():
-            continue
-        view, from_middle = _look_from(seen, photo, shown)
-        if len(due := suspects[is_due & (from_middle[suspects] < _WITHIN_VIEW)]):
-            hits = pierce_triangles(view, bodies.triangles, from_middle > _BEYOND_VIEW, due, view[due, 2] * (1.0 + GAP))
-            absences[np.setdiff1d(due, hits.point)] += 1.0
+        if len(due := suspects[is_due]):
+            due = due[_are_within_view(seen, photo, shown, due)]
+            absences[due] += ~find_hidden(seen, bodies, due, photo)
     return absences
 
 
@@ -167,13 +162,12 @@ def _find_lines(seen: SeenPoints, points: Ints) -> Floats:
     return np.asarray(line / (np.linalg.norm(line, axis=1, keepdims=True) + 1e-9))
 
 
-def _look_from(seen: SeenPoints, photo: int, shown: Ints) -> tuple[Floats, Floats]:
-    """The `view` (m, 3) of `pierce_triangles`, and (m,) where each point is: 1 on the box of those that are shown."""
+def _are_within_view(seen: SeenPoints, photo: int, shown: Ints, points: Ints) -> Bools:
+    """(n,) whether some points (n,) lie well inside the box of those that a photo shows."""
     rotation = seen.rotations[photo]
-    right, down, depth_m = rotation.T @ seen.xyz.T - (seen.centres[photo] @ rotation)[:, None]
-    inverse = 1.0 / np.where(depth_m > 0.0, depth_m, 1.0)
-    places = np.array([right * inverse, down * inverse])
-    low = places[:, shown].min(axis=1, keepdims=True)
-    high = places[:, shown].max(axis=1, keepdims=True)
-    across, along = np.abs(2.0 * places - low - high) / np.maximum(high - low, 1e-9)
-    return np.column_stack([*places, inverse]), np.where(depth_m > 0.0, np.maximum(across, along), np.inf)
+    in_cam = rotation.T @ (seen.xyz.take(np.append(points, shown), 0) - seen.centres[photo]).T
+    places, of_shown = np.split(in_cam[:2] / np.where(in_cam[2] > 0.0, in_cam[2], 1.0), [len(points)], axis=1)
+    low = of_shown.min(axis=1, keepdims=True)
+    high = of_shown.max(axis=1, keepdims=True)
+    is_inside = np.abs(2.0 * places - low - high) < _WITHIN_VIEW * (high - low)
+    return np.asarray(is_inside.all(axis=0) & (in_cam[2, : len(points)] > 0.0))

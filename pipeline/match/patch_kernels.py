@@ -6,10 +6,47 @@ import math
 
 import numpy as np
 
-from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bytes, Floats, Singles
-from epitransfer.pipeline.core.geometry.compiled import in_place, is_on_disk
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bytes, Floats, Singles, plain
+from epitransfer.pipeline.core.geometry.compiled import in_place, inlined, is_on_disk
 from epitransfer.pipeline.match.patch_fit import improve_fits
 from epitransfer.pipeline.match.patch_options import FitOptions, FitWindow
+
+# OpenCV divides the gradients by the weight of their kernel, the side of the block and the range of grey.
+_STRENGTH_UNIT = np.float32(0.5 / (4 * 3 * 255) ** 2)
+
+
+def measure_strength(image: Bytes) -> Singles:
+    """As `cv2.cornerMinEigenVal` with a block of 3, in a third of its time; 0 within two pixels of the border."""
+    strength = np.zeros(image.shape, np.float32)
+    _fill_strength(plain(image, np.uint8), np.zeros((3, 3, image.shape[1]), np.float32), strength)
+    return strength
+
+
+@in_place
+def _fill_strength(image: Bytes, products: Singles, strength: Singles) -> None:
+    """`products` (3, 3, width) holds xx, xy and yy of Sobel's gradients in the last three rows."""
+    height, width = image.shape
+    for row in range(1, height - 1):
+        above, here, below = image[row - 1], image[row], image[row + 1]
+        xx, xy, yy = products[0, row % 3], products[1, row % 3], products[2, row % 3]
+        for k in range(width - 2):
+            falling = np.float32(below[k + 2]) - np.float32(above[k])
+            rising = np.float32(above[k + 2]) - np.float32(below[k])
+            by_x = falling + rising + np.float32(2.0) * (np.float32(here[k + 2]) - np.float32(here[k]))
+            by_y = falling - rising + np.float32(2.0) * (np.float32(below[k + 1]) - np.float32(above[k + 1]))
+            xx[k], xy[k], yy[k] = by_x * by_x, by_x * by_y, by_y * by_y
+        line = strength[row - 1, 2:]
+        for k in range(width - 4 if row > 2 else 0):
+            a, b, c = _sum_block(products, 0, k), _sum_block(products, 1, k), _sum_block(products, 2, k)
+            line[k] = _STRENGTH_UNIT * (a + c - np.sqrt((a - c) * (a - c) + np.float32(4.0) * b * b))
+
+
+@inlined
+def _sum_block(products: Singles, kind: int, first: int) -> np.float32:
+    total = np.float32(0.0)
+    for row in range(3):
+        total += products[kind, row, first] + products[kind, row, first + 1] + products[kind, row, first + 2]
+    return total
 
 
 def strongest_corners(strength: Singles, spacing: float, margin: int, least: float) -> AnyArray:

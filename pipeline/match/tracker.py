@@ -29,7 +29,12 @@ from epitransfer.pipeline.inputs.images.cache import read_working_copy
 from epitransfer.pipeline.inputs.images.reading import check_photo
 from epitransfer.pipeline.match.coarse_flow import CoarsePlaces, share_of_twins, surface_at_nodes
 from epitransfer.pipeline.match.pair_matching import PosedImage
-from epitransfer.pipeline.match.patch_kernels import is_compilation_needed, predict_patches, strongest_corners
+from epitransfer.pipeline.match.patch_kernels import (
+    is_compilation_needed,
+    measure_strength,
+    predict_patches,
+    strongest_corners,
+)
 from epitransfer.pipeline.match.patch_options import FitOptions
 from epitransfer.pipeline.match.point_search import DepthIntervals, LinePieces
 from epitransfer.pipeline.match.relief import RELIEF_OPTIONS, PatchLimits, ReliefOptions, find_relief
@@ -141,7 +146,7 @@ class Tracker:
         return replace(photo, corners=corners, twins=twins, fine_corners=further)
 
     def _find_corners(self, matched: PhotoLevel, half: PhotoLevel) -> tuple[Floats, _FineCorners | None]:
-        strength = np.asarray(cv2.cornerMinEigenVal(half.image, 3), np.float32)
+        strength = measure_strength(half.image)
         side_px = max(matched.image.shape)
         # A photo of half the size has half as many corners.
         spacing = (

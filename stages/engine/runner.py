@@ -11,8 +11,6 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-import pyarrow.parquet as pq
-
 from epitransfer.pipeline.core.errors import (
     EpiTransferError,
     InputError,
@@ -20,7 +18,7 @@ from epitransfer.pipeline.core.errors import (
     quote,
 )
 from epitransfer.pipeline.core.files.digests import FileDigests, digest_json
-from epitransfer.pipeline.core.files.tables import check_table_files, parquet_files
+from epitransfer.pipeline.core.files.tables import check_table_files, open_parquet, parquet_files
 from epitransfer.pipeline.core.files.writing import write_whole
 from epitransfer.pipeline.core.flight_label import MAP_STAGES, list_inputs
 from epitransfer.pipeline.core.progress import ProgressReporter
@@ -100,7 +98,8 @@ def _check_input(folder: RunFolder, name: str) -> None:
         stage, entry = written
         if changed := folder.changed_file(name, entry):
             raise damaged_table_error(folder, stage, name, changed)
-        foreign = [file for file in parquet_files(path) if file.name not in entry.get("files", [file.name])]
+        files = parquet_files(path)
+        foreign = [file for file in files if file.name not in entry.get("files", [file.name])]
         if foreign:
             raise UsageError(
                 "E-RUN-15",
@@ -108,6 +107,8 @@ def _check_input(folder: RunFolder, name: str) -> None:
                 where=str(foreign[0]),
                 hint="move this file out of the run folder",
             )
+        # The stage has given all files one schema.
+        path = next(iter(files), path)
     check_table_files(path, name)
 
 
@@ -234,10 +235,10 @@ def _output_entry(digests: FileDigests, work: Path, name: str) -> dict[str, Any]
     )
     schema = TABLES.get(name.rstrip("/"))
     if schema is not None:
-        tables = parquet_files(path)
-        for file in tables:
-            # Extension types (the geometry) are compared by their storage type.
-            schema.check_schema(pq.ParquetFile(file, arrow_extensions_enabled=False).schema_arrow)
-        entry["rows"] = sum(pq.read_metadata(file).num_rows for file in tables)
+        entry["rows"] = 0
+        for file in parquet_files(path):
+            with open_parquet(file) as stored:
+                schema.check_schema(stored.schema_arrow)
+                entry["rows"] += stored.metadata.num_rows
         entry["table_version"] = schema.version
     return entry

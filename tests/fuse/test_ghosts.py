@@ -6,7 +6,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from epitransfer.pipeline.core.geometry.cameras import Camera
-from epitransfer.pipeline.fuse.bodies import GAP, SeenPoints, find_roofs, join_bodies
+from epitransfer.pipeline.fuse.bodies import SeenPoints, find_roofs, join_bodies
 from epitransfer.pipeline.fuse.mirrors import find_mirror_images
 from epitransfer.pipeline.fuse.poles import find_poles
 from epitransfer.pipeline.fuse.vehicles import find_moving_points
@@ -34,7 +34,7 @@ def observe(thing, photos, ground, n_photos=10):
     is_on_pole = find_poles(xyz, xyz - CENTRES[2])
     seen = SeenPoints(xyz, is_good, is_on_pole, np.full(len(xyz), 2), point, photo, CENTRES, np.array([DOWN] * 10))
     bodies = join_bodies(seen)
-    return seen, bodies, find_roofs(xyz, bodies.triangles, GAP * bodies.range_m)
+    return seen, bodies, find_roofs(seen, bodies)
 
 
 def judge_box(height_m, photos, *, bare_m, n_photos=10):

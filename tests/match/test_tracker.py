@@ -17,7 +17,7 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.matches import Matches
 from epitransfer.pipeline.core.geometry.poses import MeasuredPose, PoseSigmas
 from epitransfer.pipeline.core.geometry.rotations import rotation_from_vector
-from epitransfer.pipeline.match.patch_kernels import strongest_corners
+from epitransfer.pipeline.match.patch_kernels import measure_strength, strongest_corners
 from epitransfer.pipeline.match.tracker import Tracker
 from epitransfer.stages.commands.app import run as command_line
 from tests.support.flights import copied
@@ -196,3 +196,11 @@ def test_the_stage_leaves_pairs_to_sift_and_says_so(
     assert set(matches.column("matcher").to_pylist()) == {"sift"}
     pairs = len(set(matches.column("pair_id").to_pylist()))
     assert f"{pairs} matched by SIFT" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("shape", [(61, 83), (5, 5), (2, 40), (1, 1)])
+def test_the_strength_of_corners_is_that_of_opencv(shape):
+    image = np.random.default_rng(0).integers(0, 256, shape, np.uint8)
+    expected = np.zeros(shape)
+    expected[2:-2, 2:-2] = cv2.cornerMinEigenVal(image, 3)[2:-2, 2:-2]
+    np.testing.assert_allclose(measure_strength(image), expected, atol=1e-7)

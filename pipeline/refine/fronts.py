@@ -11,7 +11,7 @@ from tempfile import TemporaryFile
 from threading import Lock
 
 import numpy as np
-from scipy.linalg import solve_triangular
+from scipy.linalg.blas import dtrsm
 from scipy.sparse import csr_array
 
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
@@ -129,4 +129,6 @@ class FactorFile:
 
 def solve_upper(upper: Floats, right: Floats, *, is_transposed: bool = False) -> None:
     """Replaces `right` (s, c) by U^-1 right, or by U^-T right."""
-    right[...] = solve_triangular(upper, right, trans="T" if is_transposed else "N", check_finite=False)
+    if right.size:
+        # Transposed, both have the order of Fortran. `solve_triangular` takes twice as long to rearrange them.
+        right[...] = dtrsm(1.0, upper.T, right.T, side=1, lower=1, trans_a=is_transposed).T

@@ -50,6 +50,8 @@ _RULED_OUT_COST = 2.0 * np.log(1.0 / RIVAL_SHARE - 1.0)
 # A start that costs this much more than the best one cannot catch up. Nearer starts than this angle end alike.
 _HOPELESS_COST, _SAME_START_RAD = 25.0, np.radians(5.0)
 _ROUNDS = 4
+# The rounds end when no sigma of the positions changes by more than this share.
+_SAME_SIGMA = 0.01
 _ROLLS_RAD = np.radians(np.arange(0.0, 360.0, 10.0))
 # Information that keeps the sigmas of what is open finite.
 _FLOOR = 1e-2
@@ -249,6 +251,11 @@ class _Noise:
     is_stepped: Bools  # (s,) whether a step is more than the receiver explains
     cost: float
 
+    def weighs_like(self, other: _Noise) -> bool:
+        """Whether a fit with the other would end at the same placement."""
+        is_same = np.array_equal(self.shared.rows, other.shared.rows) and np.all(self.is_stepped == other.is_stepped)
+        return bool(is_same and np.allclose(self.shared.sigma_m, other.shared.sigma_m, rtol=_SAME_SIGMA))
+
 
 @dataclass(frozen=True, slots=True)
 class _PlacementProblem:
@@ -316,7 +323,10 @@ class _PlacementProblem:
             covariance = _invert(jacobian * (1.0, 1.0, 1.0, 1.0 + step[3]))
             off_m = np.linalg.norm(noise.shared.explain(self._errors_m(scale, rotation))[1], axis=1)
             usual = off_m <= BLUNDER_SIGMAS * max(float(np.median(off_m)), self.least_m.max())
-            noise = self._explain_errors(scale, rotation, usual, noise.shared.sigma_m)
+            before = noise
+            noise = self._explain_errors(scale, rotation, usual, before.shared.sigma_m)
+            if noise.weighs_like(before):
+                break
         is_stepped = noise.is_stepped[np.unique(self.sortie, return_inverse=True)[1]]
         rows = usual & ~is_stepped if np.any(usual & ~is_stepped) else usual
         placed = Similarity(scale, rotation, self._errors_m(scale, rotation)[rows].mean(axis=0))

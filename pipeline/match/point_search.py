@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bytes, Floats, Ints, Singles, plain
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Floats, Ints, Singles, plain
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.compiled import in_place, inlined
 from epitransfer.pipeline.core.geometry.groups import number_groups
@@ -150,7 +150,7 @@ class LinePieces:
         """The results of `search_lines` in two levels, for pixels (n, 2); all pixels are those of the photos."""
         pieces = ref.pixels(ref_px), src.pixels(self.place), src.steps(self.to_far), src.steps(self.to_near)
         warp = self.warp * src.scale_warps(ref)
-        places, best, second = search_lines(ref.image, src.image, *map(plain, (*pieces, warp)))
+        places, best, second = search_lines(ref.pairs, src.pairs, *map(plain, (*pieces, warp)))
         return src.full_pixels(places), best, second
 
 
@@ -259,19 +259,19 @@ def _clip_line(first: float, last: float, at: float, step: float, border: float,
 
 
 def search_lines(
-    ref: Bytes, src: Bytes, ref_px: Floats, place: Floats, to_far: Floats, to_near: Floats, warp: Floats
+    ref: AnyArray, src: AnyArray, ref_px: Floats, place: Floats, to_far: Floats, to_near: Floats, warp: Floats
 ) -> tuple[Floats, Floats, Floats]:
     """The best place (n, 2) on each of the `LinePieces`, its correlation (n,), and that of the next best peak (n,).
 
-    All is in pixels of the two images. The correlation is -1 without a peak.
+    The images are from `pair_rows`, and all is in their pixels. The correlation is -1 without a peak.
     """
     found = place.copy()
     best, second = np.full((2, len(place)), -1.0)
-    if len(place) and min(len(ref), len(src)) > _SIDE:
+    if len(place) and min(len(ref), len(src)) >= _SIDE:
         pieces = ref_px, place, to_far, to_near, warp
         room = make_room(3, (_SIDE + 2) * _STRIDE)
         places = make_places(_SIDE * LANES)
-        _search_lines(pair_rows(ref), pair_rows(src), *pieces, room, *places, found, best, second)
+        _search_lines(ref, src, *pieces, room, *places, found, best, second)
     return found, best, second
 
 
@@ -327,4 +327,4 @@ def compile_kernels() -> None:
     """Compiles the search for this machine, or reads it from disk."""
     image = np.zeros((2 * _SIDE, 2 * _SIDE), np.uint8)
     zero = np.zeros((1, 2))
-    search_lines(image, image, zero, zero, zero, zero, np.zeros((1, 2, 2)))
+    search_lines(pair_rows(image), pair_rows(image), zero, zero, zero, zero, np.zeros((1, 2, 2)))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 
 import cv2
 import numpy as np
@@ -38,7 +39,7 @@ _COVARIANCE_PARTS = 0.65, 2.5, 0.012
 LEAST_PATCH_CORRELATION, _LARGEST_SIGMA_PX, _LONGEST_SHIFT_PX = 0.7, 0.5, 2.0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class PhotoLevel:
     """An image at one size; `scale` (2,) is its size over that of the photo as given."""
 
@@ -54,6 +55,13 @@ class PhotoLevel:
     def of_camera(cls, grey: Bytes, camera: Camera) -> PhotoLevel:
         """A photo (height, width), which may be smaller than its camera."""
         return cls(np.ascontiguousarray(grey), np.array(grey.shape[::-1]) / (camera.width, camera.height))
+
+    @cached_property
+    def pairs(self) -> AnyArray:
+        """The image as `search_lines` needs it."""
+        from epitransfer.pipeline.match.sampling import pair_rows  # noqa: PLC0415 - numba is slow to import
+
+        return pair_rows(self.image)
 
     def count_halvings(self, longest_px: float) -> int:
         """How often to halve it, so that its longest side is nearest to this."""

@@ -10,6 +10,7 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.poses import MeasuredPose, PoseSigmas
 from epitransfer.pipeline.core.geometry.rotations import rotation_from_vector
 from epitransfer.pipeline.match.point_search import search_lines
+from epitransfer.pipeline.match.sampling import pair_rows
 from epitransfer.pipeline.match.tracker import Tracker
 
 PINHOLE = Camera("pinhole", 640, 480, 500.0, 500.0, 319.5, 239.5)
@@ -61,7 +62,7 @@ def test_any_motion_finds_a_box_that_no_tie_point_shows(lens, centre):
 def test_correlations_are_those_of_opencv():
     ref, src = (np.ascontiguousarray(TEXTURE[k : k + 60, :200].clip(0, 255), np.uint8) for k in (0, 1))
     pixel, ends = np.array([[100.0, 30.0]]), np.array([[[-30.0, 0.0]], [[30.0, 0.0]]])
-    found, best, second = search_lines(ref, src, pixel, pixel, *ends, np.eye(2)[None])
+    found, best, second = search_lines(pair_rows(ref), pair_rows(src), pixel, pixel, *ends, np.eye(2)[None])
     scores = cv2.matchTemplate(src[26:35, 63:138], ref[26:35, 96:105], cv2.TM_CCOEFF_NORMED)[0]
     peaks = np.sort(scores[1:-1][(scores[1:-1] > scores[:-2]) & (scores[1:-1] > scores[2:])])
     assert found[0] == pytest.approx((67 + scores.argmax(), 30.0), abs=0.5)
@@ -74,6 +75,6 @@ def test_lines_of_any_kind_stay_inside_the_image():
     pieces = [rng.normal(20.0, 30.0, (3000, 2)) for _ in range(4)] + [rng.normal(size=(3000, 2, 2))]
     for values in pieces:
         values.flat[rng.integers(values.size, size=300)] = rng.choice([np.nan, np.inf, -np.inf, 0.0, 1e30], 300)
-    found, best, _ = search_lines(image, image, *pieces)
+    found, best, _ = search_lines(pair_rows(image), pair_rows(image), *pieces)
     assert np.count_nonzero(best > -1.0) > 10
     assert np.all((found[best > -1.0] >= 4.0) & (found[best > -1.0] <= (45.0, 35.0)))

@@ -54,14 +54,15 @@ class Camera:
 
     def project(self, points: Floats) -> Floats:
         """Pixels (..., 2) of points (..., 3) in the camera frame; NaN if behind it or beyond the distortion's fold."""
-        pixels = np.empty((*np.shape(points)[:-1], 2))
-        _kernels().fill_pixels(*_numbers(self), plain(points).reshape(-1, 3), pixels.reshape(-1, 2))
-        return pixels
+        flat = plain(points).ravel()
+        columns, rows, *room = np.empty((4, len(flat) // 3))
+        _kernels().fill_pixels(_numbers(self), flat, columns, rows, *room)
+        return np.column_stack([columns, rows]).reshape(*np.shape(points)[:-1], 2)
 
     def rays(self, pixels: Floats) -> Floats:
         """Rays (..., 3) of pixels (..., 2), undistorted to 1e-9; NaN beyond the distortion's fold."""
         rays = np.empty((*np.shape(pixels)[:-1], 3))
-        _kernels().fill_rays(*_numbers(self), plain(pixels).reshape(-1, 2), rays.reshape(-1, 3))
+        _kernels().fill_rays(_numbers(self), plain(pixels).reshape(rays.size // 3 * 2), rays.ravel())
         return rays
 
     def _unit(self) -> Camera:
@@ -147,15 +148,15 @@ def _kernels() -> Any:
 
 
 @lru_cache(maxsize=256)
-def _numbers(camera: Camera) -> tuple[Any, Floats]:
-    """The `Lens` and the residual distortion for the compiled loops."""
+def _numbers(camera: Camera) -> Any:
+    """The `Lens` for the compiled loops."""
     fisheye = camera.model == "fisheye"
     given = () if camera.model == "pinhole" else camera.distortion[: 4 if fisheye else 8]
     terms = (*map(float, given), *[0.0] * 8)[:8]
     fold = _fisheye_fold(terms) if fisheye else _brown_fold(terms)
     sizes = map(float, (camera.width, camera.height, camera.fx, camera.fy, camera.cx, camera.cy))
-    lens = _kernels().Lens(fisheye, *sizes, terms, fold, tuple(map(float, camera.turn_rad)))
-    return lens, residual_polynomial(camera.width, camera.height, tuple(camera.residual_distortion or ()))
+    residual = residual_polynomial(camera.width, camera.height, camera.residual_distortion)
+    return _kernels().Lens(fisheye, *sizes, terms, fold, camera.turn_rad, any(camera.residual_distortion), residual)
 
 
 def _slopes(camera: Camera, rays: Floats, *, by_lens: bool = False) -> tuple[Floats, Floats, Floats]:
@@ -163,7 +164,7 @@ def _slopes(camera: Camera, rays: Floats, *, by_lens: bool = False) -> tuple[Flo
     *shape, size = np.shape(rays)
     flat = plain(rays).reshape(-1, size)
     xy, slope, change = np.empty((*shape, 2)), np.empty((*shape, 2, 2)), np.empty((len(flat) * by_lens, 2, READOUT))
-    _kernels().fill_slopes(_numbers(camera)[0], flat, xy.reshape(-1, 2), slope.reshape(-1, 2, 2), change)
+    _kernels().fill_slopes(_numbers(camera), flat, xy.reshape(-1, 2), slope.reshape(-1, 2, 2), change)
     return xy, slope, change
 
 

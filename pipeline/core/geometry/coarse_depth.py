@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import numpy as np
+from scipy.spatial.distance import cdist
 
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
@@ -28,6 +29,6 @@ def interpolate_inverse_depths(tie_points: Floats, camera: Camera, pixels: Float
         # Points along one line leave the plane across the view.
         normal = (weights * known.T) @ known + np.diag([1e-3, 1e-3, 0.0])
         plane = np.linalg.solve(normal, (weights * known.T) @ inverse)
-    apart = (wanted[:, :1] - known[:, 0]) ** 2 + (wanted[:, 1:2] - known[:, 1]) ** 2
-    near = weights * np.exp(-0.5 * apart / _REACH**2)
-    return np.maximum(wanted @ plane + near @ (inverse - known @ plane) / (near.sum(axis=1) + 0.1), 0.0)
+    near = np.exp(cdist(wanted[:, :2], known[:, :2], "sqeuclidean") * (-0.5 / _REACH**2))
+    bend = near @ (weights * (inverse - known @ plane)) / (near @ weights + 0.1)
+    return np.maximum(wanted @ plane + bend, 0.0)

@@ -27,6 +27,8 @@ class Lens(NamedTuple):
     distortion: tuple[float, ...]  # Eight coefficients in OpenCV's order
     fold: float  # Radius up to which the distortion grows: at z = 1, or the angle for a fisheye
     turn_rad: tuple[float, ...]
+    has_residual: bool
+    residual: tuple[tuple[float, ...], ...]  # (2, 21) from `residual_polynomial`
 
 
 @inlined
@@ -65,8 +67,19 @@ def _angle_share(lens: Lens, x: float, y: float) -> float:
 
 
 @inlined
+def _step_back(lens: Lens, u: float, v: float, x: float, y: float) -> tuple[float, float, bool]:
+    """One step of Newton's method from (x, y) to what the distortion takes to (u, v), and whether it is the last."""
+    at_u, at_v, by_x, mixed, by_y = _polynomial(lens, x, y)
+    off_u, off_v = at_u - u, at_v - v
+    determinant = by_x * by_y - mixed * mixed
+    next_x = x - (by_y * off_u - mixed * off_v) / determinant
+    next_y = y - (by_x * off_v - mixed * off_u) / determinant
+    return next_x, next_y, abs(off_u) + abs(off_v) < _NEWTON_DONE * determinant
+
+
+@inlined
 def _undistort(lens: Lens, u: float, v: float) -> tuple[float, float]:
-    """Inverts the distortion by Newton's method; NaN without a ray on this side of the fold."""
+    """Inverts any distortion; NaN without a ray on this side of the fold."""
     x, y, next_x, next_y = 0.0, 0.0, u, v
     for _ in range(_NEWTON_STEPS):
         square = next_x * next_x + next_y * next_y
@@ -75,30 +88,30 @@ def _undistort(lens: Lens, u: float, v: float) -> tuple[float, float]:
             back = lens.fold / math.sqrt(square)
             next_x, next_y = 0.5 * (x + next_x * back), 0.5 * (y + next_y * back)
         x, y = next_x, next_y
-        at_u, at_v, by_x, mixed, by_y = _polynomial(lens, x, y)
-        off_u, off_v, determinant = at_u - u, at_v - v, by_x * by_y - mixed * mixed
-        next_x = x - (by_y * off_u - mixed * off_v) / determinant
-        next_y = y - (by_x * off_v - mixed * off_u) / determinant
-        if abs(off_u) + abs(off_v) < _NEWTON_DONE * determinant:
-            if not lens.fisheye:
-                return next_x, next_y
-            angle = math.sqrt(next_x * next_x + next_y * next_y) + 1e-30
-            return next_x * math.tan(angle) / angle, next_y * math.tan(angle) / angle
+        next_x, next_y, is_done = _step_back(lens, u, v, x, y)
+        if is_done:
+            return next_x, next_y
     return math.nan, math.nan
 
 
 @inlined
-def _residual_shift(lens: Lens, w: Floats, axis: int, u: float, v: float) -> float:
-    """The residual distortion of a pixel along an axis; `w` (21, 2) comes from `residual_polynomial`."""
+def _residual_shift(lens: Lens, u: float, v: float) -> tuple[float, float]:
+    """The residual distortion of a pixel."""
+    if not lens.has_residual:
+        return 0.0, 0.0
     across, down = 0.5 * lens.width, 0.5 * lens.height
     scale = 1.0 / math.sqrt(across * across + down * down)
     x, y = min(max(u + 0.5 - across, -across), across) * scale, min(max(v + 0.5 - down, -down), down) * scale
-    r2, odd, even = x * x + y * y, 0.0, 0.0
-    for k in range(6):
-        odd = odd * r2 + x * w[17 - 2 * k, axis] + y * w[18 - 2 * k, axis]
-    for k in range(2):
-        even = even * r2 + x * x * w[4 - 3 * k, axis] + x * y * w[5 - 3 * k, axis] + y * y * w[6 - 3 * k, axis]
-    return w[0, axis] + even + odd + x * x * x * w[19, axis] + y * y * y * w[20, axis]
+    return _sum_terms(lens.residual[0], x, y), _sum_terms(lens.residual[1], x, y)
+
+
+@inlined
+def _sum_terms(w: tuple[float, ...], x: float, y: float) -> float:
+    r2 = x * x + y * y
+    of_x = w[7] + r2 * (w[9] + r2 * (w[11] + r2 * (w[13] + r2 * (w[15] + r2 * w[17]))))
+    of_y = w[8] + r2 * (w[10] + r2 * (w[12] + r2 * (w[14] + r2 * (w[16] + r2 * w[18]))))
+    even = x * x * (w[1] + r2 * w[4]) + x * y * (w[2] + r2 * w[5]) + y * y * (w[3] + r2 * w[6])
+    return w[0] + even + x * (of_x + x * x * w[19]) + y * (of_y + y * y * w[20])
 
 
 @inlined
@@ -111,42 +124,54 @@ def _turn(x: float, y: float, a: float, b: float, c: float) -> tuple[float, floa
 
 
 @in_place
-def fill_rays(lens: Lens, residual: Floats, pixels: Floats, rays: Floats) -> None:
-    """Rays (n, 3) of pixels (n, 2); `residual` is empty without a residual distortion."""
-    # In short loops the processor works on several pixels at once.
-    for i in range(len(pixels)):
-        for axis in range(2):
-            shift = _residual_shift(lens, residual, axis, pixels[i, 0], pixels[i, 1]) if len(residual) else 0.0
-            rays[i, axis] = pixels[i, axis] + shift
-    for i in range(len(pixels)):
-        rays[i, 0], rays[i, 1] = _undistort(lens, (rays[i, 0] - lens.cx) / lens.fx, (rays[i, 1] - lens.cy) / lens.fy)
+def fill_rays(lens: Lens, pixels: Floats, rays: Floats) -> None:
+    """Rays (3 n,) of pixels (2 n,). In short loops over flat arrays, the processor works on several at once."""
+    for i in range(len(pixels) // 2):
+        u, v = pixels[2 * i], pixels[2 * i + 1]
+        across, down = _residual_shift(lens, u, v)
+        u = (u + across - lens.cx) / lens.fx
+        v = (v + down - lens.cy) / lens.fy
+        # A usual lens needs three steps. Where they fail, z is 0, and the next loop starts again.
+        x, y, _ = _step_back(lens, u, v, u, v)
+        x, y, _ = _step_back(lens, u, v, x, y)
+        x, y, is_done = _step_back(lens, u, v, x, y)
+        is_done &= x * x + y * y < lens.fold * lens.fold
+        rays[3 * i] = x if is_done else u
+        rays[3 * i + 1] = y if is_done else v
+        rays[3 * i + 2] = is_done
+    for i in range(len(pixels) // 2):
+        if not rays[3 * i + 2]:
+            rays[3 * i], rays[3 * i + 1] = _undistort(lens, rays[3 * i], rays[3 * i + 1])
+            rays[3 * i + 2] = 1.0
+        if lens.fisheye:
+            angle = math.sqrt(rays[3 * i] ** 2 + rays[3 * i + 1] ** 2) + 1e-30
+            share = math.tan(angle) / angle
+            rays[3 * i], rays[3 * i + 1] = share * rays[3 * i], share * rays[3 * i + 1]
     a, b, c = lens.turn_rad
-    for i in range(len(pixels)):
-        row = (pixels[i, 1] + 0.5) / lens.height - 0.5
-        rays[i, 0], rays[i, 1] = _turn(rays[i, 0], rays[i, 1], row * a, row * b, row * c)
-        rays[i, 2] = 1.0
+    for i in range(len(pixels) // 2 if abs(a) + abs(b) + abs(c) > 0.0 else 0):
+        row = (pixels[2 * i + 1] + 0.5) / lens.height - 0.5
+        rays[3 * i], rays[3 * i + 1] = _turn(rays[3 * i], rays[3 * i + 1], row * a, row * b, row * c)
 
 
 @in_place
-def fill_pixels(lens: Lens, residual: Floats, points: Floats, pixels: Floats) -> None:
-    """Pixels (n, 2) of points (n, 3); NaN behind the camera and beyond the fold."""
+def fill_pixels(lens: Lens, points: Floats, us: Floats, vs: Floats, xs: Floats, ys: Floats) -> None:
+    """Columns and rows (n,) of points (3 n,); NaN behind the camera and beyond the fold. The others (n,) are room."""
     a, b, c = lens.turn_rad
     # The pixel depends on the rotation until its row is read and on its residual distortion, and these on the pixel.
-    for step in range(1 + _ROW_STEPS if abs(a) + abs(b) + abs(c) + len(residual) > 0.0 else 1):
-        for i in range(len(points)):
-            scale = 1.0 / points[i, 2] if points[i, 2] > 0.0 else math.nan
-            x, y, before_u, before_v = points[i, 0] * scale, points[i, 1] * scale, pixels[i, 0], pixels[i, 1]
-            if step:
-                row = 0.5 - (before_v + 0.5) / lens.height
-                x, y = _turn(x, y, row * a, row * b, row * c)
-            share = _angle_share(lens, x, y)
-            if not share * share * (x * x + y * y) < lens.fold * lens.fold:
-                share = math.nan
-            u, v, _, _, _ = _polynomial(lens, share * x, share * y)
-            pixels[i, 0], pixels[i, 1] = lens.fx * u + lens.cx, lens.fy * v + lens.cy
-            if step * len(residual):
-                for axis in range(2):
-                    pixels[i, axis] -= _residual_shift(lens, residual, axis, before_u, before_v)
+    for step in range(1 + _ROW_STEPS if abs(a) + abs(b) + abs(c) + lens.has_residual > 0.0 else 1):
+        for i in range(len(us)):
+            scale = 1.0 / points[3 * i + 2] if points[3 * i + 2] > 0.0 else math.nan
+            row = 0.5 - (vs[i] + 0.5) / lens.height if step else 0.0
+            xs[i], ys[i] = _turn(points[3 * i] * scale, points[3 * i + 1] * scale, row * a, row * b, row * c)
+        for i in range(len(us) if lens.fisheye else 0):
+            share = _angle_share(lens, xs[i], ys[i])
+            xs[i], ys[i] = share * xs[i], share * ys[i]
+        for i in range(len(us)):
+            across, down = _residual_shift(lens, us[i], vs[i]) if step else (0.0, 0.0)
+            u, v, _, _, _ = _polynomial(lens, xs[i], ys[i])
+            is_unfolded = xs[i] * xs[i] + ys[i] * ys[i] < lens.fold * lens.fold
+            us[i] = lens.fx * u + lens.cx - across if is_unfolded else math.nan
+            vs[i] = lens.fy * v + lens.cy - down if is_unfolded else math.nan
 
 
 @in_place

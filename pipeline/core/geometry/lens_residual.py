@@ -23,9 +23,10 @@ def residual_terms(pixels: Floats, width: int, height: int) -> Floats:
 
 
 @lru_cache(maxsize=32)
-def residual_polynomial(width: int, height: int, coefficients: tuple[float, ...]) -> Floats:
-    """(21, 2) factors of `_powers` in the shifts; empty without coefficients. Older runs have only the first nine."""
-    return _weights(width, height)[:, :, : len(coefficients)] @ coefficients if coefficients else np.zeros((0, 2))
+def residual_polynomial(width: int, height: int, coefficients: tuple[float, ...]) -> tuple[tuple[float, ...], ...]:
+    """(2, 21) factors of `_powers` in the shifts. Older runs have only the first nine coefficients."""
+    factors = _weights(width, height)[:, :, : len(coefficients)] @ coefficients if coefficients else np.zeros((21, 2))
+    return tuple(map(tuple, factors.T.tolist()))
 
 
 def _centred(pixels: Floats, width: int, height: int) -> Floats:

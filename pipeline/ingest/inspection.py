@@ -25,7 +25,6 @@ from epitransfer.pipeline.ingest.georeferencing.copies import mark_copies
 from epitransfer.pipeline.ingest.georeferencing.exposure_marks import assign_marks
 from epitransfer.pipeline.ingest.georeferencing.ingest import read_exposure_marks
 from epitransfer.pipeline.ingest.georeferencing.located_photos import admit_unplaced_frames, locate_photos
-from epitransfer.pipeline.ingest.georeferencing.log_sources import read_sources
 from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams, clock_problem, select_streams
 from epitransfer.pipeline.ingest.georeferencing.logged_flight import Frame
 from epitransfer.pipeline.ingest.georeferencing.offer_checks import tabulate_offers
@@ -33,8 +32,6 @@ from epitransfer.pipeline.ingest.georeferencing.photo_heights import AUTO, choos
 from epitransfer.pipeline.ingest.georeferencing.photo_poses import georeference
 from epitransfer.pipeline.ingest.georeferencing.photo_sets import complete_hemispheres, select_best_bands
 from epitransfer.pipeline.ingest.georeferencing.sorties import describe_sorties, find_sorties
-from epitransfer.pipeline.ingest.georeferencing.stream_extraction import check_stream_images
-from epitransfer.pipeline.ingest.orientation.timing.video_timing import align_videos
 from epitransfer.pipeline.inputs.readers import side_files
 from epitransfer.pipeline.inputs.readers.bags.bag_parts import group_parts, is_bag
 from epitransfer.pipeline.inputs.readers.files import (
@@ -61,7 +58,6 @@ from epitransfer.pipeline.inputs.readers.files import (
 from epitransfer.pipeline.inputs.readers.flight_log import FlightLog, Receiver
 from epitransfer.pipeline.inputs.readers.folder_walk import without_doubles
 from epitransfer.pipeline.inputs.readers.image_kinds import ImageKind, find_image_kind, is_exported_picture
-from epitransfer.pipeline.inputs.readers.lidar.tiles import read_header, tile_crs
 from epitransfer.pipeline.inputs.readers.log_formats import is_known_format, read_log
 from epitransfer.pipeline.inputs.readers.mask_names import select_masks
 from epitransfer.pipeline.inputs.readers.photos.mrk import read_marks
@@ -403,6 +399,11 @@ def _check_recordings(
     videos: Sequence[str], bags: Sequence[str], logs: Sequence[str], reader: _LogReader
 ) -> tuple[str, list[str], list[str]]:
     """Joins and checks the files as ingest does; returns what stops the run, what is left open, and notes."""
+    # Slow to import, and a card of photos does not need them.
+    from epitransfer.pipeline.ingest.georeferencing.log_sources import read_sources  # noqa: PLC0415
+    from epitransfer.pipeline.ingest.georeferencing.stream_extraction import check_stream_images  # noqa: PLC0415
+    from epitransfer.pipeline.ingest.orientation.timing.video_timing import align_videos  # noqa: PLC0415
+
     work = Work()
     sources = align_videos(
         work, read_sources(work, logs, bags, sorted(videos), frozenset(), select_streams, None, None, reader)
@@ -505,6 +506,8 @@ def _describe_marks(location: str) -> dict[str, Any]:
 
 def _describe_tile(location: str) -> dict[str, Any]:
     """Describes a tile by its header."""
+    from epitransfer.pipeline.inputs.readers.lidar.tiles import read_header, tile_crs  # noqa: PLC0415 - loads laspy
+
     path = Path(location)
     header = read_header(path)
     problem = ""

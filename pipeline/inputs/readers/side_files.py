@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-import rasterio
 from PIL import Image
 from pyproj import CRS
 
@@ -14,7 +13,6 @@ from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.inputs.readers.files import read_source
 from epitransfer.pipeline.inputs.readers.photos.calibration_files import parse_kalibr_cameras
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import read_calibration
-from epitransfer.pipeline.inputs.readers.text.outlines import read_lines
 
 CALIBRATION_SUFFIXES = (".yaml", ".yml")
 DRAWING_SUFFIXES = (".dxf", ".kml", ".kmz", ".geojson", ".shp", ".gpkg")
@@ -39,6 +37,8 @@ def describe_calibration(location: str) -> dict[str, Any]:
 
 def describe_raster(location: str) -> dict[str, Any]:
     """A raster of heights, a geoid grid, or a map."""
+    import rasterio  # noqa: PLC0415 - loads GDAL
+
     try:
         raster = rasterio.open(Path(location))
     except rasterio.errors.RasterioError as error:
@@ -61,6 +61,8 @@ def describe_raster(location: str) -> dict[str, Any]:
 
 def describe_drawing(location: str) -> dict[str, Any]:
     """Outlines or other lines."""
+    from epitransfer.pipeline.inputs.readers.text.outlines import read_lines  # noqa: PLC0415 - loads GEOS
+
     shapes, skipped = read_lines(Path(location))
     return {
         "kind": "outlines",

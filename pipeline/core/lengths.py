@@ -6,11 +6,13 @@ All code counts and writes lengths as metres. Where texts on a run reach the use
 from __future__ import annotations
 
 import re
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from epitransfer.pipeline.core.errors import MissingInformationError
-from epitransfer.pipeline.core.facts import IngestFacts
 from epitransfer.pipeline.core.texts import rewrite_texts
+
+if TYPE_CHECKING:
+    from epitransfer.pipeline.core.facts import IngestFacts
 
 NO_UNIT = "units"
 UNIT_REMEDY = (

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Self
 
 import numpy as np
+import scipy  # Its parts load at their first use, and the process that decodes tiles needs none.
 from pyproj import CRS
-from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.errors import EmptyResultError, InputError, ResourceError
 from epitransfer.pipeline.core.geodesy.crs import CrsTransform, FrameTransform, PolynomialTransform, crs_height_datum
@@ -55,7 +55,9 @@ class CoverageMask:
         # One more cell on each side, so that everything outside the grid is out of range.
         x, y = (lower[i] + (np.arange(-1, count[i] + 1) + 0.5) * cell[i] for i in range(2))
         middles = np.stack(np.meshgrid(x, y, [(lower[2] + upper[2]) / 2.0], indexing="ij"), axis=-1).reshape(-1, 3)
-        away = np.asarray(cKDTree(centres_in_enu_m[:, :2]).query(transform.enu_from_crs(middles)[:, :2])[0])
+        away = np.asarray(
+            scipy.spatial.cKDTree(centres_in_enu_m[:, :2]).query(transform.enu_from_crs(middles)[:, :2])[0]
+        )
         within = (away <= reach_m + np.max(size / count)).reshape(tuple(count + 2))
         within[[0, -1]] = within[:, [0, -1]] = False
         return cls(lower[:2] - cell, cell, within)
@@ -172,7 +174,7 @@ class ReturnStore:
         index = np.load(self.folder / "index.npy")
         if points_in_enu_m is None:
             return {self.paths[piece] for piece in index["piece"]}
-        found, tree = set[Path](), cKDTree(points_in_enu_m[:, :2])
+        found, tree = set[Path](), scipy.spatial.cKDTree(points_in_enu_m[:, :2])
         for entry in index:
             if (path := self.paths[entry["piece"]]) not in found:
                 reach_m = _AT_POINT_SPACINGS * _CELL_M / np.sqrt(entry["count"])
@@ -196,7 +198,7 @@ class ReturnStore:
     ) -> tuple[Floats, AnyArray]:
         """As `near_cameras`, with their classes (m,)."""
         returns, classes = self.read_cells(centres_in_enu_m, max_range_m, most)
-        is_near = cKDTree(centres_in_enu_m[:, :2]).query(returns[:, :2])[0] <= max_range_m
+        is_near = scipy.spatial.cKDTree(centres_in_enu_m[:, :2]).query(returns[:, :2])[0] <= max_range_m
         return returns[is_near], classes[is_near]
 
     def read_cells(self, places: Floats, reach_m: float, most: int = MOST_RETURNS) -> tuple[Floats, AnyArray]:
@@ -218,7 +220,7 @@ class ReturnStore:
     def _find_cells(self, places: Floats, reach_m: float) -> AnyArray:
         index: AnyArray = np.load(self.folder / "index.npy")
         middles = (np.column_stack([index["column"], index["row"]]) + 0.5) * _CELL_M
-        index = index[cKDTree(places[:, :2]).query(middles, p=np.inf)[0] <= reach_m + _CELL_M / 2.0]
+        index = index[scipy.spatial.cKDTree(places[:, :2]).query(middles, p=np.inf)[0] <= reach_m + _CELL_M / 2.0]
         return index[np.lexsort((index["start"], index["piece"], index["row"], index["column"]))]
 
     def _read(self, entry: AnyArray) -> Floats:
@@ -299,7 +301,9 @@ def _remove_repeats(folder: Path, index: AnyArray, paths: Sequence[Path]) -> Any
     """The index without the returns that an earlier file holds too, as a buffer or a merged copy does."""
     index = index.copy()
     for earlier, later in _list_shared_cells(index, paths):
-        tree = cKDTree(_read_cell(folder, index[earlier])[:, :3], balanced_tree=False, compact_nodes=False)
+        tree = scipy.spatial.cKDTree(
+            _read_cell(folder, index[earlier])[:, :3], balanced_tree=False, compact_nodes=False
+        )
         for row in later:
             stored = _read_stored(folder, index[row])
             is_new = np.isinf(tree.query(stored[:3].T, distance_upper_bound=_SAME_RETURN_M)[0])

@@ -76,7 +76,6 @@ from epitransfer.stages.engine.loading import (
 )
 from epitransfer.stages.engine.own_exports import without_own_exports
 from epitransfer.stages.engine.stage import Context
-from epitransfer.stages.engine.surfaces import open_classes
 
 
 def load_frame_views(context: Context, wanted: set[str]) -> list[FrameView]:
@@ -143,6 +142,8 @@ def load_cloud_scoring(
         of_points = _place_in_plan(context, (), MapDatum.from_facts(of_map).frame_heights)
     points = FusedPointIndex.from_folder(folder, of_points)
     if "classes" in context.folder.workflow and context.input_path(PRODUCTS["classes"]).exists():
+        from epitransfer.stages.engine.surfaces import open_classes  # noqa: PLC0415 - loads GDAL
+
         points = replace(points, classify=open_classes(context.folder).classify)
     covariance = return_covariance(survey.tiles, lidar_sigma_m)
     context.record_facts(ScoreFacts(returns_carry_covariance=covariance is not None))

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import scipy
 from pyproj import CRS
-from scipy.ndimage import map_coordinates
 
 from epitransfer.pipeline.core.errors import InputError
 from epitransfer.pipeline.core.geodesy.enu import IdentityTransform
@@ -113,7 +113,7 @@ def sample_raster(path: Path, xy: Floats, unit_m: float | None = None, *, keeps_
             return np.full(len(xy), np.nan)
         unit_m = unit_m or coordinate_units_m(_stated_crs_and_unit(raster, path)[0])[1]
         z, crs_from_cell = _read_around(raster, path, xy, unit_m, keeps_fill=keeps_fill)
-    found = map_coordinates(z, np.linalg.solve(crs_from_cell, places)[1::-1], order=1, mode="nearest")
+    found = scipy.ndimage.map_coordinates(z, np.linalg.solve(crs_from_cell, places)[1::-1], order=1, mode="nearest")
     return np.where(inside, found, np.nan)
 
 

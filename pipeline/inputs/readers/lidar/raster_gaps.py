@@ -7,7 +7,7 @@ highest value near the site. A map service that resamples such a raster also ble
 from __future__ import annotations
 
 import numpy as np
-from scipy.ndimage import label, maximum_filter
+import scipy
 
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
 
@@ -51,7 +51,7 @@ def _find_fill(z_m: Floats, same: Bools, step_m: float) -> Bools:
     others = np.isfinite(z_m) & ~same
     if not same.any() or not others.any():
         return np.zeros_like(same)
-    patch, count = label(same)
+    patch, count = scipy.ndimage.label(same)
     above_m = z_m - z_m[same][0]
     sums, edges = np.zeros((2, count + 1))
     for here, beside in (np.s_[:-1], np.s_[1:]), (np.s_[:, :-1], np.s_[:, 1:]):
@@ -72,5 +72,5 @@ def _find_blends(z_m: Floats) -> Bools:
     low_m, high_m = np.quantile(z_m[~is_gap], [_WILD_SHARE, 1.0 - _WILD_SHARE])
     range_m = high_m - low_m
     is_wild = (z_m < low_m - max(range_m, _EXTREME_STEP_M)) | (z_m > high_m + max(range_m, _HIGHEST_OBJECT_M))
-    is_blend = is_wild & maximum_filter(is_gap, 2 * _BLEND_CELLS + 1)
-    return np.asarray(maximum_filter(is_blend, 2 * _FAINT_CELLS + 1), np.bool_)
+    is_blend = is_wild & scipy.ndimage.maximum_filter(is_gap, 2 * _BLEND_CELLS + 1)
+    return np.asarray(scipy.ndimage.maximum_filter(is_blend, 2 * _FAINT_CELLS + 1), np.bool_)

@@ -38,7 +38,6 @@ from epitransfer.pipeline.inputs.readers.files import find_remote_tiles, find_ti
 from epitransfer.pipeline.inputs.readers.lidar.depth_images import read_depth_image
 from epitransfer.pipeline.inputs.readers.lidar.kept_returns import KeptReturns
 from epitransfer.pipeline.inputs.readers.lidar.tile_sets import read_stated_tile, read_tile_set
-from epitransfer.pipeline.inputs.readers.lidar.tiles import LidarTile
 from epitransfer.pipeline.refine.control.limits import OUTLIER_SIGMAS
 from epitransfer.pipeline.refine.control.reference_surface import N_NEAR
 from epitransfer.pipeline.refine.control.surface_shift import SAMPLE_POINTS, SEARCH_M
@@ -391,20 +390,6 @@ FrameReference = FrameReturns | FrameDepthImage
 """The reference as seen by one frame."""
 
 
-def check_lidar(
-    lidar: str | tuple[str, ...] | None, height_datum: str | None, facts: IngestFacts | Json, crs: str | None = None
-) -> None:
-    """Raises the errors of `load_lidar_reference` about the tiles before the run starts."""
-    if lidar is None:
-        if not (IngestFacts.of(facts).sweep_points or IngestFacts.of(facts).depth_images):
-            raise missing_reference_error()
-        return
-    run_checks(
-        lambda: _read_local_tiles(lidar, height_datum, crs, local=is_local(facts)),
-        lambda: find_remote_tiles(lidar),
-    )
-
-
 def check_lidar_transforms(
     lidar: str | tuple[str, ...] | None,
     height_datum: str | None,
@@ -412,20 +397,32 @@ def check_lidar_transforms(
     geoid: float | str | None,
     crs: str | None = None,
 ) -> None:
-    """As `check_lidar`; also checks that the tiles can be converted to the local frame."""
-    check_lidar(lidar, height_datum, facts, crs)
-    if lidar is not None and (origin := IngestFacts.of(facts).origin):
-        tiles = _read_local_tiles(lidar, height_datum, crs, local=False)
-        LidarSurvey(tiles, frame_at(origin), geoid, keeps_heights=True).transforms()
+    """Raises the errors of `load_lidar_reference` about the tiles and their conversion before the run starts."""
+    if lidar is None:
+        if not (IngestFacts.of(facts).sweep_points or IngestFacts.of(facts).depth_images):
+            raise missing_reference_error()
+        return
+    run_checks(
+        lambda: _check_local_tiles(lidar, height_datum, IngestFacts.of(facts), geoid, crs),
+        lambda: find_remote_tiles(lidar),
+    )
 
 
-def _read_local_tiles(
-    lidar: str | tuple[str, ...], height_datum: str | None, crs: str | None, *, local: bool
-) -> tuple[LidarTile, ...]:
-    read = partial(read_stated_tile, height_datum=height_datum, local=local, crs=crs)
+def _check_local_tiles(
+    lidar: str | tuple[str, ...],
+    height_datum: str | None,
+    facts: IngestFacts,
+    geoid: float | str | None,
+    crs: str | None,
+) -> None:
     paths = find_tiles(lidar)
     # Archives are unpacked only when the stage runs.
-    return () if any(map(is_packed, paths)) else read_tile_set(paths, read, lidar).tiles
+    if any(map(is_packed, paths)):
+        return
+    read = partial(read_stated_tile, height_datum=height_datum, local=is_local(facts), crs=crs)
+    tiles = read_tile_set(paths, read, lidar).tiles
+    if facts.origin:
+        LidarSurvey(tiles, frame_at(facts.origin), geoid, keeps_heights=True).transforms()
 
 
 def is_local(facts: IngestFacts | Json) -> bool:

@@ -36,12 +36,8 @@ from epitransfer.pipeline.inputs.readers.lidar.tiles import (
 # a chunk would be decoded twice.
 PIECE_RETURNS, CHUNK_RETURNS = 1_000_000, 500_000
 # From point format 6 on, the other fields are not decompressed.
-_FIELDS = (
-    laspy.DecompressionSelection.XY_RETURNS_CHANNEL
-    | laspy.DecompressionSelection.Z
-    | laspy.DecompressionSelection.CLASSIFICATION
-    | laspy.DecompressionSelection.FLAGS
-)
+_COORDINATES = laspy.DecompressionSelection.XY_RETURNS_CHANNEL | laspy.DecompressionSelection.Z
+_FIELDS = _COORDINATES | laspy.DecompressionSelection.CLASSIFICATION | laspy.DecompressionSelection.FLAGS
 _CLASSES = 256
 # LAS counts GPS time less this adjustment. Some writers claim so, but give the seconds of the week.
 _ADJUSTMENT_S = 1e9
@@ -103,7 +99,7 @@ def read_classified_piece(
     `holds` tells which places x, y (n,) are useful; `seen` receives the counts; `chunk_returns` are decoded at once.
     """
     with convert_tile_errors(piece.tile.path):
-        decoded = map(_take_fields, _decode_piece(piece, chunk_returns))
+        decoded = map(_take_fields, _decode_pieces([piece], chunk_returns))
         for chunk in piece.kept.read(piece.tile.path, piece.first, piece.count, decoded) if piece.kept else decoded:
             before = seen.by_class.sum()
             points = _filter_returns(chunk, holds, seen, piece.tile.classes)
@@ -120,14 +116,14 @@ def sample_covariances(tile: LidarTile, count: int) -> Floats | None:
     chunks, count = read_chunk_table(tile.path), min(count, tile.point_count)
     with convert_tile_errors(tile.path):
         piece = _make_piece(tile, chunks, 0, count)
-        return read_covariances(next(_decode_piece(piece, count, laspy.DecompressionSelection.all())))
+        return read_covariances(next(_decode_pieces([piece], count, laspy.DecompressionSelection.all())))
 
 
 def sample_returns(tile: LidarTile, count: int) -> Floats:
     """(n, 3) the first returns of a tile."""
     with convert_tile_errors(tile.path):
         piece = _make_piece(tile, read_chunk_table(tile.path), 0, min(count, tile.point_count))
-        chunk = next(_decode_piece(piece, count))
+        chunk = next(_decode_pieces([piece], count))
         return np.column_stack([chunk.x, chunk.y, chunk.z])
 
 
@@ -139,7 +135,7 @@ def read_survey_date(tile: LidarTile) -> date | None:
     if header.global_encoding.gps_time_type and "gps_time" in header.point_format.dimension_names:
         with convert_tile_errors(tile.path):
             piece = _make_piece(tile, read_chunk_table(tile.path), 0, 1)
-            seconds = float(next(_decode_piece(piece, 1, laspy.DecompressionSelection.all())).gps_time[0])
+            seconds = float(next(_decode_pieces([piece], 1, laspy.DecompressionSelection.all())).gps_time[0])
         if WEEK_S < abs(seconds) < _ADJUSTMENT_S:
             return (GPS_EPOCH + timedelta(seconds=_ADJUSTMENT_S + seconds)).date()
     written: date | None = header.creation_date
@@ -152,46 +148,49 @@ def find_true_extent(tile: LidarTile) -> LidarTile:
     firsts = _USUAL_CHUNK * np.unique(np.linspace(0, last, _TESTED_CHUNKS).astype(np.int64))
     each = _TESTED_RETURNS // len(firsts)
     some = [_make_piece(tile, chunks, first, min(each, tile.point_count - first)) for first in firsts.tolist()]
-    lower, upper = _measure_extent(some)
-    slack = _EXTENT_SLACK * (upper - lower) + read_header(tile.path).scales
+    lower, upper, step = _measure_extent(some)
+    slack = _EXTENT_SLACK * (upper - lower) + step
     if np.all(lower >= np.subtract(tile.minimum, slack)) and np.all(upper <= np.add(tile.maximum, slack)):
         return tile
-    lower, upper = _measure_extent([_make_piece(tile, chunks, 0, tile.point_count)])
+    lower, upper, _ = _measure_extent([_make_piece(tile, chunks, 0, tile.point_count)])
     return replace(tile, minimum=tuple(lower.tolist()), maximum=tuple(upper.tolist()))
 
 
-def _measure_extent(pieces: Sequence[TilePiece]) -> tuple[Floats, Floats]:
-    """The lower and upper corner (3,) of the returns in some pieces of a tile."""
+def _measure_extent(pieces: Sequence[TilePiece]) -> tuple[Floats, Floats, Floats]:
+    """The lower and upper corner (3,) of the returns in some pieces of a tile, and the step (3,) of its coordinates."""
     path, corners = pieces[0].tile.path, []
     with convert_tile_errors(path):
-        for chunk in (chunk for piece in pieces for chunk in _decode_piece(piece, CHUNK_RETURNS)):
+        for chunk in _decode_pieces(pieces, CHUNK_RETURNS, _COORDINATES):
             xyz = np.array([chunk.x, chunk.y, chunk.z], np.float64)
             corners += [xyz.min(axis=1), xyz.max(axis=1)]
     if not np.isfinite(corners).all():
         raise damaged_tile_error(path, "coordinates that are no numbers")
-    return np.min(corners, axis=0), np.max(corners, axis=0)
+    return np.min(corners, axis=0), np.max(corners, axis=0), chunk.scales
 
 
-def _decode_piece(
-    piece: TilePiece, chunk_returns: int, fields: laspy.DecompressionSelection = _FIELDS
+def _decode_pieces(
+    pieces: Sequence[TilePiece], chunk_returns: int, fields: laspy.DecompressionSelection = _FIELDS
 ) -> Iterator[laspy.ScaleAwarePointRecord]:
-    """Decodes the returns of a piece, `chunk_returns` at once, after a check of the sizes that its chunks state."""
-    if piece.chunks is not None:
-        piece.chunks.check(piece.tile.path)
+    """Decodes pieces of one tile, `chunk_returns` at once, after a check of the sizes that their chunks state."""
+    tile = pieces[0].tile
+    for piece in pieces:
+        if piece.chunks is not None:
+            piece.chunks.check(tile.path)
     # Single-threaded, because several processes run in parallel.
     with laspy.open(
-        piece.tile.path, laz_backend=laspy.LazBackend.Lazrs, read_evlrs=False, decompression_selection=fields
+        tile.path, laz_backend=laspy.LazBackend.Lazrs, read_evlrs=False, decompression_selection=fields
     ) as reader:
-        if piece.first:
-            reader.seek(piece.first)
-        left = piece.count
-        while left:
-            chunk = reader.read_points(min(chunk_returns, left))
-            if not len(chunk):
-                found = f"{piece.first + piece.count - left:,} of {piece.tile.point_count:,} returns"
-                raise damaged_tile_error(piece.tile.path, found)
-            left -= len(chunk)
-            yield chunk
+        for piece in pieces:
+            if piece.first != reader.points_read:
+                reader.seek(piece.first)
+            left = piece.count
+            while left:
+                chunk = reader.read_points(min(chunk_returns, left))
+                if not len(chunk):
+                    found = f"{piece.first + piece.count - left:,} of {tile.point_count:,} returns"
+                    raise damaged_tile_error(tile.path, found)
+                left -= len(chunk)
+                yield chunk
 
 
 def _take_fields(chunk: laspy.ScaleAwarePointRecord) -> DecodedChunk:

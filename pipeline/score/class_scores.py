@@ -11,6 +11,7 @@ from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools
 from epitransfer.pipeline.core.points.class_codes import VEGETATION, PointClass
 from epitransfer.pipeline.score.cloud_comparison import (
     NEIGHBOURS,
+    LocalSurface,
     PointCloud,
     RandomSample,
     fit_surfaces,
@@ -35,10 +36,12 @@ _MOST_PER_SHARD = 50_000
 _LEFT_SHARE, _LEAST_POINTS = 0.5, 30
 
 
-def sample_class_errors(points: PointCloud, near: NearbyReturns) -> RandomSample | None:
+def sample_class_errors(
+    points: PointCloud, near: NearbyReturns, surface: LocalSurface | None = None
+) -> RandomSample | None:
     """For some points: the class of the nearest return, their own class, whether they are green, and their error.
 
-    None if the returns have no classes.
+    None if the returns have no classes. `surface` is that at the points, if the caller has it.
     """
     if near.classes is None or points.labels is None or not len(points.labels):
         return None
@@ -48,15 +51,14 @@ def sample_class_errors(points: PointCloud, near: NearbyReturns) -> RandomSample
     # In their stored order, neighbours follow each other, and are found faster.
     rows = np.sort(np.unique(key, return_index=True)[1][:_MOST_PER_SHARD])
     p = points.p_in_enu_m[rows]
-    returns, classes, tree = near.returns, near.classes, near.tree
-    surface = fit_surfaces(p, returns, tree, near.spacing_m, near.rough_m)
-    nearest = tree.query(p)[1]
-    error_m = np.where(surface.is_surface, surface.signed_m, p[:, 2] - returns[nearest, 2])
+    returns = near.returns
+    surface = surface.select(rows) if surface else fit_surfaces(p, returns, near.tree, near.spacing_m, near.rough_m)
+    error_m = np.where(surface.is_surface, surface.signed_m, p[:, 2] - returns[surface.nearest, 2])
     is_covered = is_near_return(surface, near.spacing_m)
     if near.field is not None:
         # A wall has no returns, so its points have no error.
         is_covered[~is_covered] = is_outside_column(p[~is_covered], returns, near.spacing_m, near.plan_tree)
-    values = np.column_stack([classes[nearest], points.labels[rows], error_m])[is_covered]
+    values = np.column_stack([near.classes[surface.nearest], points.labels[rows], error_m])[is_covered]
     key = key[rows][is_covered]
     return RandomSample.draw(key, np.zeros_like(key), values)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Self
@@ -57,6 +57,11 @@ class LocalSurface:
     signed_m: Floats  # (n,) height of the point above the local plane, along its normal
     normal: Floats  # (n, 3) normal of the plane, ENU, pointing up
     is_surface: Bools  # (n,) whether the returns form a plane around the foot of the point
+    nearest: Ints  # (n,) row of the nearest return
+
+    def select(self, rows: AnyArray) -> LocalSurface:
+        """The surface near some of the points."""
+        return LocalSurface(*(getattr(self, field.name)[rows] for field in fields(self)))
 
     @property
     def distance_m(self) -> Floats:
@@ -76,11 +81,18 @@ def fit_surfaces(
     return LocalSurface(*(np.concatenate(parts) for parts in zip(*blocks, strict=True)))
 
 
+def fit_nearby_surfaces(points_in_enu_m: Floats, near: NearbyReturns) -> LocalSurface | None:
+    """As `fit_surfaces`, with the indexes of the returns; None if these are too few."""
+    if len(near.returns) < NEIGHBOURS or not np.isfinite(near.spacing_m):
+        return None
+    return fit_surfaces(points_in_enu_m, near.returns, near.tree, near.spacing_m, near.rough_m)
+
+
 def _fit_block(
     points: Floats, returns: Floats, tree: cKDTree, spacing_m: float, rough_m: float
-) -> tuple[Floats, Floats, Floats, Bools]:
+) -> tuple[Floats, Floats, Floats, Bools, Ints]:
     distance, rows = (np.asarray(found) for found in tree.query(points, k=NEIGHBOURS))
-    near = returns[rows]
+    near = returns.take(rows, axis=0)
     centre, normal, value = fit_normals(near)
     offset = points - centre
     signed = np.einsum("ni,ni->n", offset, normal)
@@ -92,8 +104,9 @@ def _fit_block(
     sound: Bools = is_planar(spread, np.sqrt(value[:, 1]), rough_m)
     sound &= value[:, 1] * value[:, 2] > (LEAST_ROUNDNESS * extent) ** 2
     sound &= np.einsum("ni,ni->n", aside, aside) <= _OFF_CENTRE**2 * extent
-    sound &= np.linalg.norm(near - foot[:, None, :], axis=2).max(axis=1) <= reach
-    return distance[:, 0], signed, normal, sound
+    from_foot = near - foot[:, None, :]
+    sound &= np.sqrt(np.einsum("nki,nki->nk", from_foot, from_foot).max(axis=1)) <= reach
+    return distance[:, 0], signed, normal, sound, rows[:, 0]
 
 
 def is_planar(spread_m: Floats, extent_m: Floats, rough_m: float = USUAL_LIDAR_M) -> Bools:
@@ -365,6 +378,7 @@ class CloudSums:
 def _compare(
     points_in_enu_m: Floats,
     own: Bools,
+    surface: LocalSurface | None,
     near: NearbyReturns,
     seen_in_enu_m: Floats,
     *,
@@ -374,7 +388,7 @@ def _compare(
     voxels = hash_rows(voxel_indices(points_in_enu_m, VOXEL_M))
     _, cube, size = np.unique(voxels, return_inverse=True, return_counts=True)
     weight = 1.0 / size[cube.reshape(-1)][own]
-    distance, observed = _distance_to_reference(points_in_enu_m[own], near, from_above)
+    distance, observed = _distance_to_reference(points_in_enu_m[own], surface, near, from_above)
     is_scored = observed if is_judged is None else observed & is_judged[own]
     weight, distance = weight[is_scored], distance[is_scored]
     return CloudSums(
@@ -386,23 +400,27 @@ def _compare(
     )
 
 
-def _distance_to_reference(points: Floats, near: NearbyReturns, from_above: bool) -> tuple[Floats, Bools]:
+def _distance_to_reference(
+    points: Floats, surface: LocalSurface | None, near: NearbyReturns, from_above: bool
+) -> tuple[Floats, Bools]:
     """Distance of each point to the reference, and whether the reference covers the point."""
-    if len(near.returns) < NEIGHBOURS or not np.isfinite(near.spacing_m):
+    if surface is None:
         return np.full(len(points), np.nan), np.zeros(len(points), np.bool_)
-    surface = fit_surfaces(points, near.returns, near.tree, near.spacing_m, near.rough_m)
+    distance_m = surface.distance_m
+    is_covered = is_near_return(surface, near.spacing_m)
     if not from_above:
         is_over_plane = surface.is_surface & (np.abs(surface.signed_m) <= TOLERANCES_M[-1])
-        return surface.distance_m, is_near_return(surface, near.spacing_m) | is_over_plane
+        return distance_m, is_covered | is_over_plane
+    far = np.flatnonzero(~is_covered)
     # The plan alone decides, so that the errors of a point do not.
-    away_m, rows = map(np.asarray, near.plan_tree.query(points[:, :2], _IN_COLUMN))
-    is_covered = away_m[:, 0] <= _REACH_SPACINGS * near.spacing_m
+    away_m, rows = map(np.asarray, near.plan_tree.query(points[far, :2], _IN_COLUMN))
+    is_covered[far] = away_m[:, 0] <= _REACH_SPACINGS * near.spacing_m
     # A wall without returns stands halfway between the nearest higher return and the nearest lower one.
-    is_higher = near.returns[rows, 2] > points[:, 2:]
+    is_higher = near.returns[rows, 2] > points[far, 2:]
     higher_m, lower_m = (away_m.min(axis=1, where=side, initial=np.inf) for side in (is_higher, ~is_higher))
     to_wall_m = np.abs(higher_m - lower_m) / 2.0
-    is_at_returns = is_near_return(surface, near.spacing_m)
-    return np.where(is_at_returns, surface.distance_m, np.minimum(surface.distance_m, to_wall_m)), is_covered
+    distance_m[far] = np.minimum(distance_m[far], to_wall_m)
+    return distance_m, is_covered
 
 
 def is_near_return(surface: LocalSurface, spacing_m: float) -> Bools:
@@ -491,7 +509,10 @@ def _in_enu(table: pa.Table, transform: FrameTransform) -> tuple[Floats, Floats,
     covariance = covariances(table)
     # One rotation for all points: it changes by only 1e-4 per kilometre.
     enu_from_crs = np.linalg.inv(MetricTransform(transform).jacobian(p.mean(axis=0)))
-    return p, enu_from_crs @ covariance @ enu_from_crs.T, np.asarray(numpy_column(table, "frame_id"), object)
+    # Points share the texts of their frames.
+    frames = pc.dictionary_encode(table["frame_id"].combine_chunks(), null_encoding="encode")
+    names = np.array(frames.dictionary.to_pylist(), object)[frames.indices.to_numpy()]
+    return p, enu_from_crs @ covariance @ enu_from_crs.T, names
 
 
 _SAMPLED_RETURNS = 100_000
@@ -518,9 +539,9 @@ class CloudScoring:
 
     def find_own(self, points: PointCloud, seen: Sequence[FrameReturns], held_out_block_m: float | None) -> Bools:
         """(n,) the points that are scored with some frames: one of these has their best view."""
-        number_of = {one.frame.frame_id: number for number, one in enumerate(seen)}
+        number_of: dict[str | None, int] = {one.frame.frame_id: number for number, one in enumerate(seen)}
         names = [None] * len(points.p_in_enu_m) if points.frame_id is None else points.frame_id.tolist()
-        numbers = np.array([number_of.get(str(name), -1) for name in names], np.int64)
+        numbers = np.array([number_of.get(name, -1) for name in names], np.int64)
         own = numbers >= 0
         centres = np.reshape([one.frame.pose.centre for one in seen], (-1, 3))[numbers[own]]
         own[own] = np.linalg.norm(points.p_in_enu_m[own] - centres, axis=1) <= self.max_range_m
@@ -529,33 +550,37 @@ class CloudScoring:
     def score(
         self,
         points: PointCloud,
+        own: Bools,
+        surface: LocalSurface | None,
         near: NearbyReturns,
         seen: Sequence[FrameReturns],
-        translation_covariance: Floats | None,
         held_out_block_m: float | None = None,
         ground: OpenGround | None = None,
     ) -> tuple[CloudSums, RandomSample | None]:
-        """Compares the points whose best view is one of some frames with the returns near these frames.
+        """Compares the `own` (n,) points of some frames with the `surface` at these points.
 
-        `seen` has the returns that each frame sees, `translation_covariance` (3, 3), m^2, that of the shift of the
-        returns. There are no distances if the covariance of the returns is unknown. With `ground`, only that counts.
+        `seen` has the returns that each frame sees. There are no distances if the covariance of the returns is unknown.
+        With `ground`, only that counts.
         """
-        own = self.find_own(points, seen, held_out_block_m)
-        visible = near.returns[np.unique(np.concatenate([one.visible.index for one in seen]))]
+        is_visible = np.zeros(len(near.returns), np.bool_)
+        for one in seen:
+            is_visible[one.visible.index] = True
+        visible = near.returns[np.flatnonzero(is_visible)]
         if held_out_block_m:
             visible = visible[is_held_out(visible, held_out_block_m)]
         is_judged = np.ones(len(own), np.bool_)
         if ground:
             is_judged = ground.contains(points.p_in_enu_m)
             visible = visible[ground.covers(visible)]
-        sums = _compare(points.p_in_enu_m, own, near, visible, from_above=near.field is not None, is_judged=is_judged)
+        from_above = near.field is not None
+        sums = _compare(points.p_in_enu_m, own, surface, near, visible, from_above=from_above, is_judged=is_judged)
         if self.survey_covariance is None:
             return sums, None
         if ground:
             points, own = points.select(is_judged), own[is_judged]
         covariance = np.broadcast_to(self.survey_covariance, (len(near.returns), 3, 3))
         reference = PointCloud(near.returns, covariance, correlated=False)
-        return sums, m3c2_distances(points, own, reference, near.spacing_m, translation_covariance, near.tree)
+        return sums, m3c2_distances(points, own, reference, near.spacing_m, tree=near.tree)
 
 
 def return_covariance(tiles: Sequence[LidarTile], stated_sigma_m: float | None) -> Floats | None:

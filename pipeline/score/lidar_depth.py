@@ -369,7 +369,7 @@ def trace_depths(
     if tree.n < _CANDIDATES or not len(rows):
         return ReferenceDepths.empty(len(rays))
     _, near = tree.query(pose.centre + (met_m[rows, None] * rays[rows]) @ pose.rotation.T, _CANDIDATES)
-    in_cam = (tree.data[near] - pose.centre) @ pose.rotation
+    in_cam = (tree.data.take(near, axis=0) - pose.centre) @ pose.rotation
     inverse = 1.0 / in_cam[:, :, 2]
     offset = camera.focal_px * (in_cam[:, :, :2] * inverse[:, :, None] - rays[rows, None, :2])
     squares = np.einsum("nki,nki->nk", offset, offset)

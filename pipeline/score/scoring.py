@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from epitransfer.pipeline.core.files.tables import open_writer
 from epitransfer.pipeline.core.flight import ImageFile
-from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints, Singles
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from epitransfer.pipeline.core.geometry.datum import SCALE
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.inputs.images.recent_photos import RecentPhotos
@@ -26,7 +26,14 @@ from epitransfer.pipeline.refine.control.open_ground import OpenGround
 from epitransfer.pipeline.refine.control.reference_surface import is_held_out
 from epitransfer.pipeline.score.baseline_models import BaselineOptions
 from epitransfer.pipeline.score.class_scores import class_metrics, sample_class_errors
-from epitransfer.pipeline.score.cloud_comparison import CloudScoring, CloudSums, PointCloud, RandomSample, m3c2_metrics
+from epitransfer.pipeline.score.cloud_comparison import (
+    CloudScoring,
+    CloudSums,
+    PointCloud,
+    RandomSample,
+    fit_nearby_surfaces,
+    m3c2_metrics,
+)
 from epitransfer.pipeline.score.depth_samples import DenseSampleSource, DepthSamples, MapSampleSource, MatchSampleSource
 from epitransfer.pipeline.score.lidar_depth import NEIGHBOURS, ReferenceDepths
 from epitransfer.pipeline.score.metrics import (
@@ -270,7 +277,9 @@ class Scores:
     by_class: list[RandomSample] = field(default_factory=list)  # one per shard; empty if the returns have no classes
 
 
-def _score_near(job: ScoringJob, views: Sequence[FrameView], near: NearbyReturns | DepthImages) -> list[Scores]:
+def _score_near(
+    job: ScoringJob, views: Sequence[FrameView], near: NearbyReturns | DepthImages, at_control: NearbyReturns | None
+) -> list[Scores]:
     if job.mounting_covariance is not None:
         views = [replace(view, covariance=job.mounting_covariance) for view in views]
     without_height = None
@@ -280,8 +289,7 @@ def _score_near(job: ScoringJob, views: Sequence[FrameView], near: NearbyReturns
         without_height = _remove_shift(job, of_height, job.middle_m)
     points = job.cloud.near_frames(views) if job.cloud else None
     shard = _FrameShard(job, job.samples.for_frames(views), points, _depth_maps(job, views))
-    # Depth images move with their camera, so control points cannot shift them.
-    if job.shift is None or isinstance(near, DepthImages):
+    if job.shift is None or at_control is None:
         return shard.score(near, views, without_height, job.registered)
     delivered = shard.score(near, views, without_height, job.registered, has_table=False)
     # The shift removes the position error that all frames share, which is by far the larger part.
@@ -289,7 +297,7 @@ def _score_near(job: ScoringJob, views: Sequence[FrameView], near: NearbyReturns
     # Control points are fitted to the rays of the photos. That places the cameras, and leaves the scale of the map.
     middle_m = job.cameras_m if len(job.shift.control_m) else job.middle_m
     removed = _remove_shift(job, job.shift.covariance, middle_m)
-    return [*shard.score(near.shifted(job.shift.translation_m), shifted, removed), *delivered]
+    return [*shard.score(at_control, shifted, removed), *delivered]
 
 
 @dataclass(frozen=True, slots=True)
@@ -320,15 +328,20 @@ class _FrameShard:
         parts = removed.parts if removed else None
         if job.mounting_covariance is not None and job.parts:
             parts = job.parts.on_rig(views[len(views) // 2].pose.centre, job.mounting_covariance)
-        points = parts.predict_cloud(self.points) if parts else self.points
+        # Only M3C2 reads the covariances of the points.
+        points = parts.predict_cloud(self.points) if parts and job.cloud.survey_covariance is not None else self.points
         returns = [one for one in seen if isinstance(one, FrameReturns)]
-        cloud, m3c2 = job.cloud.score(points, near, returns, None, job.held_out_block_m, job.ground)
+        is_own = job.cloud.find_own(points, returns, job.held_out_block_m)
+        own = points.select(is_own)
+        surface = fit_nearby_surfaces(own.p_in_enu_m, near)
+        cloud, m3c2 = job.cloud.score(points, is_own, surface, near, returns, job.held_out_block_m, job.ground)
         out.cloud.append(cloud)
         out.m3c2.extend([m3c2] if m3c2 else [])
-        own = points.select(job.cloud.find_own(points, returns, job.held_out_block_m))
         if job.ground:
-            own = own.select(job.ground.contains(own.p_in_enu_m))
-        out.by_class.extend(filter(None, [sample_class_errors(own, near)]))
+            is_ground = job.ground.contains(own.p_in_enu_m)
+            own = own.select(is_ground)
+            surface = surface and surface.select(is_ground)
+        out.by_class.extend(filter(None, [sample_class_errors(own, near, surface)]))
         if registered is None:
             return [out]
         # The cameras move, so that the returns keep their indexes.
@@ -353,7 +366,7 @@ class _FrameShard:
         frames = []
         tables = []
         for view, in_reference, reference, own, maps in zip(delivered, placed, seen, mine, self.maps, strict=True):
-            scored = _scored_pixels(self.job, in_reference, reference, own, maps, _find_judged(self.job, view, own))
+            scored = _scored_pixels(self.job, in_reference, reference, _select_judged(self.job, view, own), maps)
             if removed:
                 scored = _reduce_sigmas(scored, view, removed)
             frame = FrameScore.of(view.frame_id, scored, self.job.max_range_m, len(own.pixels), len(reference.depth_m))
@@ -425,24 +438,20 @@ def _depth_maps(job: ScoringJob, views: Sequence[FrameView]) -> list[dict[str, S
     return [predict_depth_maps(job.baselines, job.images[view.frame_id]) for view in views]
 
 
-def _find_judged(job: ScoringJob, view: FrameView, mine: DepthSamples) -> Bools:
-    """(n,) the pixels that the kind of the reference can judge. The first method with a depth gives their place."""
+def _select_judged(job: ScoringJob, view: FrameView, mine: DepthSamples) -> DepthSamples:
+    """The pixels that the kind of the reference can judge. The first method with a depth gives their place."""
     if job.ground is None:
-        return np.ones(len(mine.pixels), np.bool_)
+        return mine
     depth_m = np.take_along_axis(mine.depth_m, np.isfinite(mine.depth_m).argmax(axis=1)[:, None], axis=1)
-    return job.ground.contains(view.pose.centre + (depth_m * view.camera.rays(mine.pixels)) @ view.pose.rotation.T)
+    places = view.pose.centre + (depth_m * view.camera.rays(mine.pixels)) @ view.pose.rotation.T
+    return mine.select(job.ground.contains(places))
 
 
 def _scored_pixels(
-    job: ScoringJob,
-    view: FrameView,
-    seen: FrameReference,
-    mine: DepthSamples,
-    maps: Mapping[str, Singles],
-    is_judged: Bools,
+    job: ScoringJob, view: FrameView, seen: FrameReference, mine: DepthSamples, maps: Mapping[str, Singles]
 ) -> ScoredPixels:
     reference = seen.depths_at(mine.pixels)
-    valid = reference.valid & is_judged
+    valid = reference.valid
     if job.shift is not None:
         valid = valid & ~on_control_points(mine.pixels, view, job.shift.control_m)
     if job.held_out_block_m:
@@ -484,13 +493,14 @@ def _table(scored: ScoredPixels) -> pa.Table:
     samples, reference = scored.samples, scored.reference
     count = len(samples.methods)
     depth, sigma = samples.depth_m.ravel(), samples.sigma_m.ravel()
+    pixel, method = np.divmod(np.arange(len(depth)), count)
     return PIXELS.from_columns(
         {
-            "pair_id": np.repeat(samples.pair_id, count),
-            "frame_id": np.repeat(samples.frame_id, count),
+            "pair_id": _take_texts(samples.pair_id, pixel),
+            "frame_id": _take_texts(samples.frame_id, pixel),
             "u": np.repeat(samples.pixels[:, 0], count),
             "v": np.repeat(samples.pixels[:, 1], count),
-            "method": list(samples.methods) * len(samples.pixels),
+            "method": _take_texts(samples.methods, method),
             "depth_m": pa.array(depth, mask=~np.isfinite(depth)),
             "sigma_depth_m": pa.array(sigma, mask=~np.isfinite(sigma)),
             "parallax_deg": np.repeat(samples.parallax_deg, count).astype(np.float32),
@@ -500,6 +510,11 @@ def _table(scored: ScoredPixels) -> pa.Table:
             "kept": samples.kept.ravel(),
         }
     )
+
+
+def _take_texts(texts: Sequence[str] | AnyArray, rows: Ints) -> pa.ChunkedArray:
+    """Arrow repeats texts much faster than it converts them."""
+    return pa.chunked_array([pa.array(texts, pa.string()).take(rows)])
 
 
 # The frames of a group share the index of an aerial survey. With fewer groups than this, several workers build each.
@@ -525,8 +540,13 @@ def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder
     score = partial(_score_shard, job, RecentPhotos(1))
     files = {0: PIXELS_FILE, -1: REGISTERED_PIXELS_FILE} if job.registered else {0: PIXELS_FILE}
     schema = PIXELS.arrow_schema()
+    # A dictionary of numbers is slow to write, and larger than the numbers.
+    texts = [column.name for column in schema if pa.types.is_string(column.type)]
     with ExitStack() as stack:
-        writers = {row: stack.enter_context(open_writer(folder / name, schema)) for row, name in files.items()}
+        writers = {
+            row: stack.enter_context(open_writer(folder / name, schema, use_dictionary=texts))
+            for row, name in files.items()
+        }
         for parts in context.map(score, shards, shard=1, label="groups of frames", here=here):
             for row, writer in writers.items():
                 PIXELS.check(parts[row].pixels)
@@ -551,8 +571,16 @@ def _score_shard(
     job: ScoringJob, recent: RecentPhotos[Any], shard: Sequence[tuple[Sequence[FrameView], slice]]
 ) -> list[Scores]:
     ((group, rows),) = shard
-    near = recent.get(group[0].frame_id, partial(job.reference.near_frames, group))
-    return _score_near(job, group[rows], near)
+    return _score_near(job, group[rows], *recent.get(group[0].frame_id, partial(_load_group, job, group)))
+
+
+def _load_group(
+    job: ScoringJob, group: Sequence[FrameView]
+) -> tuple[NearbyReturns | DepthImages, NearbyReturns | None]:
+    """The reference near some frames, and that with the shift. All shards of the group share the indexes of both."""
+    near = job.reference.near_frames(group)
+    # Depth images move with their camera, so control points cannot shift them.
+    return near, near.shifted(job.shift.translation_m) if job.shift and isinstance(near, NearbyReturns) else None
 
 
 def run_metrics(job: ScoringJob, found: Scores) -> dict[str, Any]:

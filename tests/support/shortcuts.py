@@ -25,7 +25,7 @@ from epitransfer.pipeline.inputs.readers.photos.pose_accuracy import LoggedSigma
 from epitransfer.pipeline.inputs.readers.photos.video import decode_frames, index_video
 from epitransfer.pipeline.refine.flight.bundle_adjustment import AdjustmentInputs, adjust_flight
 from epitransfer.pipeline.refine.flight.options import DEFAULT_OPTIONS
-from epitransfer.pipeline.score.cloud_comparison import CloudSums, NearbyReturns, _compare
+from epitransfer.pipeline.score.cloud_comparison import CloudSums, NearbyReturns, _compare, fit_nearby_surfaces
 
 
 def parse_calibration(data: bytes, where: str = "") -> Camera:
@@ -53,7 +53,8 @@ def compare_with_reference(
     of this shard. `seen_in_enu_m` are the returns that its frames see, and may contain duplicates.
     """
     near = NearbyReturns(reference_in_enu_m, spacing_m, None, math.inf)
-    return _compare(points_in_enu_m, own, near, seen_in_enu_m, from_above=from_above)
+    surface = fit_nearby_surfaces(points_in_enu_m[own], near)
+    return _compare(points_in_enu_m, own, surface, near, seen_in_enu_m, from_above=from_above)
 
 
 def build_tables(

@@ -27,6 +27,7 @@ from epitransfer.pipeline.inputs.readers.lidar.tiles import (
     LidarTile,
     convert_tile_errors,
     damaged_tile_error,
+    has_covariances,
     read_chunk_table,
     read_covariances,
     read_header,
@@ -111,7 +112,7 @@ def read_classified_piece(
 
 def sample_covariances(tile: LidarTile, count: int) -> Floats | None:
     """The covariances (n, 3, 3) of the first returns of a tile, m^2, on the axes of its CRS; None if it has none."""
-    if tile.is_raster or not tile.point_count:
+    if tile.is_raster or not tile.point_count or not has_covariances(read_header(tile.path).point_format):
         return None
     chunks, count = read_chunk_table(tile.path), min(count, tile.point_count)
     with convert_tile_errors(tile.path):

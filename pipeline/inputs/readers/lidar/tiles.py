@@ -331,9 +331,14 @@ COVARIANCE_DIMENSIONS = ("sigma_x", "sigma_y", "sigma_z", "cov_xy", "cov_xz", "c
 """Extra bytes with sigmas in m and covariances in m^2, along the axes of the tile's CRS."""
 
 
+def has_covariances(point_format: laspy.PointFormat) -> bool:
+    """Whether each point has a covariance."""
+    return set(COVARIANCE_DIMENSIONS) <= set(point_format.dimension_names)
+
+
 def read_covariances(points: laspy.ScaleAwarePointRecord) -> Floats | None:
     """The covariance of each point, (n, 3, 3) m^2, along the axes of the tile's CRS; None if the tile has none."""
-    if not set(COVARIANCE_DIMENSIONS) <= set(points.array.dtype.names or ()):
+    if not has_covariances(points.point_format):
         return None
     return covariances_from_columns([points[name] for name in COVARIANCE_DIMENSIONS])
 

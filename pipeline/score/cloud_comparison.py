@@ -131,8 +131,7 @@ class RandomSample:
     @classmethod
     def draw(cls, key: AnyArray, tie: AnyArray, values: AnyArray, most: int = MOST_KEPT) -> Self:
         """The values (n, c) with the smallest keys from `hash_rows`; of equal keys, the one with the smallest `tie`."""
-        order = np.lexsort((*np.transpose(values), tie, key))
-        kept = order[starts_group(key[order, None])][:most]
+        kept = _choose_rows(key, tie, most, np.transpose(values))
         return cls(key[kept], tie[kept], np.asarray(values[kept], np.float32))
 
     @classmethod
@@ -151,6 +150,17 @@ class RandomSample:
             np.concatenate([getattr(part, name) for part in parts]) for name in ("key", "tie", "values")
         )
         return cls.draw(key, tie, values, most)
+
+
+def _choose_rows(key: AnyArray, tie: AnyArray, most: int, further: Iterable[AnyArray] = ()) -> Ints:
+    """For each of the smallest keys (n,), the row with the smallest `tie`; then the `further` columns (n,) decide."""
+    order = np.argsort(key)
+    is_first = starts_group(key[order, None])
+    # To sort by several columns is slow, and only rows that share their key need it.
+    is_shared = ~(is_first & np.roll(is_first, -1))
+    rows = order[is_shared]
+    order[is_shared] = rows[np.lexsort([column[rows] for column in (*further, tie, key)])]
+    return order[is_first][:most]
 
 
 def hash_rows(numbers: Ints) -> AnyArray:
@@ -389,7 +399,7 @@ def _compare(
     _, cube, size = np.unique(voxels, return_inverse=True, return_counts=True)
     weight = 1.0 / size[cube.reshape(-1)][own]
     distance, observed = _distance_to_reference(points_in_enu_m[own], surface, near, from_above)
-    is_scored = observed if is_judged is None else observed & is_judged[own]
+    is_scored = observed if is_judged is None else observed & is_judged
     weight, distance = weight[is_scored], distance[is_scored]
     return CloudSums(
         int(is_scored.sum()),
@@ -439,14 +449,18 @@ def is_outside_column(points: Floats, returns: Floats, spacing_m: float, plan_tr
 
 def _completeness_sample(seen: Floats, points: Floats) -> RandomSample:
     """One random return per cube, with the number of tolerances at which it has no fused point nearby."""
+    key = hash_rows(voxel_indices(seen, VOXEL_M))
+    tie = hash_rows(np.rint(seen / _SAME_RETURN_M).astype(np.int64))
+    # Only the returns that the sample keeps are measured. In their stored order, they are found faster.
+    rows = np.sort(_choose_rows(key, tie, MOST_KEPT))
+    seen = seen[rows]
     distance = np.full(len(seen), np.inf)
     if len(points) and len(seen):
         distance = np.asarray(
             build_tree(points).query(seen, distance_upper_bound=math.nextafter(TOLERANCES_M[-1], 9e9))[0]
         )
     missed = np.searchsorted(np.array(TOLERANCES_M), distance, side="left")
-    one = hash_rows(np.rint(seen / _SAME_RETURN_M).astype(np.int64))
-    return RandomSample.draw(hash_rows(voxel_indices(seen, VOXEL_M)), one, missed[:, None])
+    return RandomSample.draw(key[rows], tie[rows], missed[:, None])
 
 
 @dataclass(frozen=True, slots=True)
@@ -568,16 +582,17 @@ class CloudScoring:
         visible = near.returns[np.flatnonzero(is_visible)]
         if held_out_block_m:
             visible = visible[is_held_out(visible, held_out_block_m)]
-        is_judged = np.ones(len(own), np.bool_)
+        is_judged = None
         if ground:
-            is_judged = ground.contains(points.p_in_enu_m)
+            is_judged = ground.contains(points.p_in_enu_m[own])
             visible = visible[ground.covers(visible)]
         from_above = near.field is not None
         sums = _compare(points.p_in_enu_m, own, surface, near, visible, from_above=from_above, is_judged=is_judged)
         if self.survey_covariance is None:
             return sums, None
         if ground:
-            points, own = points.select(is_judged), own[is_judged]
+            is_ground = ground.contains(points.p_in_enu_m)
+            points, own = points.select(is_ground), own[is_ground]
         covariance = np.broadcast_to(self.survey_covariance, (len(near.returns), 3, 3))
         reference = PointCloud(near.returns, covariance, correlated=False)
         return sums, m3c2_distances(points, own, reference, near.spacing_m, tree=near.tree)
@@ -588,5 +603,9 @@ def return_covariance(tiles: Sequence[LidarTile], stated_sigma_m: float | None) 
     if stated_sigma_m is not None:
         return stated_sigma_m**2 * np.eye(3)
     sample = partial(sample_covariances, count=_SAMPLED_RETURNS)
-    found = [one for tile in tiles if (one := run_decoder(sample, tile, tile.path)) is not None]
-    return np.mean(np.concatenate(found), axis=0) if len(found) == len(tiles) and found else None
+    found = []
+    for tile in tiles:
+        if (of_tile := run_decoder(sample, tile, tile.path)) is None:
+            return None
+        found.append(of_tile)
+    return np.mean(np.concatenate(found), axis=0) if found else None

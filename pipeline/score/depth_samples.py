@@ -98,9 +98,11 @@ _PER_MATCH = tuple(field.name for field in fields(DepthSamples) if field.name !=
 
 def align_methods(depths: pa.Table, methods: tuple[str, ...]) -> DepthSamples:
     """One sample per match, from the rows of `depths` of complete pairs, which have the same order for every method."""
-    (pair, pair_names), (method, method_names) = (
+    (pair, pair_names), (frame, frame_names), (method, method_names) = (
         (np.asarray(column.indices.to_numpy(), np.int64), column.dictionary.to_pylist())
-        for column in (pc.dictionary_encode(depths[name].combine_chunks()) for name in ("pair_id", "method"))
+        for column in (
+            pc.dictionary_encode(depths[name].combine_chunks()) for name in ("pair_id", "frame_id", "method")
+        )
     )
     column = np.array([methods.index(name) for name in method_names], np.int64)[method]
     group = pair * len(methods) + column
@@ -112,7 +114,8 @@ def align_methods(depths: pa.Table, methods: tuple[str, ...]) -> DepthSamples:
     # A stable sort keeps the order of the matches.
     match[np.argsort(group, kind="stable")] = np.arange(len(pair)) - np.repeat(np.cumsum(counts) - counts, counts)
     # The row of each match and method.
-    row = np.lexsort((column, match, pair)).reshape(-1, len(methods))
+    row = np.empty((len(pair) // len(methods), len(methods)), np.int64)
+    row[(np.cumsum(by_pair[:, 0]) - by_pair[:, 0])[pair] + match, column] = np.arange(len(pair))
 
     def values(name: str) -> Floats:
         if name in _SIGMA_PARTS and name not in depths.column_names:
@@ -126,7 +129,7 @@ def align_methods(depths: pa.Table, methods: tuple[str, ...]) -> DepthSamples:
     return DepthSamples(
         methods,
         np.asarray(pair_names, object)[pair[last]],
-        np.asarray(depths["frame_id"].take(last).to_numpy(), object),
+        np.asarray(frame_names, object)[frame[last]],
         pixels[:, 0],
         values("parallax_deg")[:, -1],
         depth,

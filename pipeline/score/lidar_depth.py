@@ -398,6 +398,6 @@ def surface_spacing_m(points_in_enu_m: Floats) -> float:
         return float("inf")
     asked = kept[:: -(-len(kept) // _ASKED)]
     # The first neighbour is the return itself.
-    distance = np.asarray(cKDTree(kept).query(asked, k=NEIGHBOURS + 1)[0])[:, -1]
+    distance = np.asarray(cKDTree(kept, balanced_tree=False).query(asked, k=NEIGHBOURS + 1)[0])[:, -1]
     # Correct for the returns that were skipped.
     return float(np.median(distance) * np.sqrt(np.pi / NEIGHBOURS / stride))

@@ -14,6 +14,7 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.compiled import in_place
 from epitransfer.pipeline.core.geometry.planes import fit_heights
 from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 
 # Number of rays per image side that define the view cone, and its safety factor.
 _ALONG_SIDE, _WIDER = 33, 1.05
@@ -120,7 +121,8 @@ def _follow_rays(top: Floats, highest: float, start: Floats, rays: Floats, met: 
 
 
 def compile_kernels() -> None:
-    """Compiles the loop, or reads it from disk."""
+    """Compiles the loops, or reads them from disk."""
+    SurfaceTree(np.eye(3)).query(np.eye(3))
     HeightField(np.zeros(2), 1.0, np.zeros((2, 2))).cast(np.ones(3), -np.ones((1, 3)), np.full(1, 2.0))
 
 
@@ -324,7 +326,7 @@ class SurfaceSamples:
     @cached_property
     def _tree(self) -> cKDTree:
         # Balancing would cost more than the few queries.
-        return cKDTree(self.pixels, balanced_tree=False, compact_nodes=False)
+        return SurfaceTree(self.pixels, balanced_tree=False, compact_nodes=False)
 
     def at(self, pixels: Floats) -> ReferenceDepths:
         """Reference depths at pixels (n, 2), from planes through the nearest measurements."""

@@ -41,6 +41,7 @@ from epitransfer.pipeline.inputs.readers.lidar.tile_sets import read_stated_tile
 from epitransfer.pipeline.refine.control.limits import OUTLIER_SIGMAS
 from epitransfer.pipeline.refine.control.reference_surface import N_NEAR
 from epitransfer.pipeline.refine.control.surface_shift import SAMPLE_POINTS, SEARCH_M
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 from epitransfer.pipeline.score.lidar_depth import (
     CLOSE_RANGE_SPREAD,
     HeightField,
@@ -157,9 +158,9 @@ def _find_extent(
     return area.list_places(frames), area.reach_m + margin_m
 
 
-def build_tree(returns: Floats) -> cKDTree:
+def build_tree(returns: Floats, kind: type[cKDTree] = cKDTree) -> cKDTree:
     """Returns far outnumber the points that search them, so a quick build matters most."""
-    return cKDTree(returns, leafsize=32, balanced_tree=False, compact_nodes=False)
+    return kind(returns, leafsize=32, balanced_tree=False, compact_nodes=False)
 
 
 def measure_roughness(tree: cKDTree) -> float:
@@ -183,12 +184,12 @@ class NearbyReturns:
     @cached_property
     def tree(self) -> cKDTree:
         """Of the returns."""
-        return build_tree(self.returns)
+        return build_tree(self.returns, cKDTree if self.field is None else SurfaceTree)
 
     @cached_property
     def plan_tree(self) -> cKDTree:
         """Of their places in the plan."""
-        return build_tree(self.returns[:, :2])
+        return build_tree(self.returns[:, :2], SurfaceTree)
 
     @cached_property
     def rough_m(self) -> float:

@@ -7,10 +7,10 @@ from functools import cached_property
 
 import numpy as np
 from scipy.linalg import block_diag
-from scipy.spatial import KDTree
 
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
 from epitransfer.pipeline.core.geometry.datum import SCALE, UP, DatumCovariance, similarity_jacobian
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 from epitransfer.pipeline.score.cloud_comparison import PointCloud
 
 
@@ -82,8 +82,8 @@ class PredictedParts:
         return np.asarray(self._tree.query(places)[1], np.int64)
 
     @cached_property
-    def _tree(self) -> KDTree:
-        return KDTree(self.points)
+    def _tree(self) -> SurfaceTree:
+        return SurfaceTree(self.points, balanced_tree=False)
 
     @cached_property
     def _shared_m2(self) -> Floats:

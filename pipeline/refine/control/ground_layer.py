@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 from itertools import product
 
 import numpy as np
-from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.groups import argmin_by_group, label_components
@@ -19,6 +18,7 @@ from epitransfer.pipeline.refine.control.limits import OUTLIER_SIGMAS, STANDING_
 from epitransfer.pipeline.refine.control.reference_surface import N_NEAR, ReferenceSurface
 from epitransfer.pipeline.refine.control.surface_errors import N_SIMILARITY, similarity_terms
 from epitransfer.pipeline.refine.control.surface_shift import SAMPLE_POINTS, quadratic_terms
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,14 +174,14 @@ def _count_under(points: Floats, above_m: Floats, of_patches_m: Floats, depth_m:
     is_noise = (np.abs(of_patches_m) < depth_m) & (above_m > -STANDING_M)
     under = points[(above_m < -depth_m) & ~is_noise]
     # Wrong matches have no near neighbours.
-    tree = cKDTree(points)
+    tree = SurfaceTree(points)
     usual_m = np.median(tree.query(points[:: 1 + len(points) // SAMPLE_POINTS], [3])[0])
     return int(np.sum(tree.query(under, [3])[0] < _LONE_SPACINGS * usual_m))
 
 
 def _measure_bumps(points: Floats, residuals_m: Floats) -> float:
     """The scatter of residuals (m,) about planes as wide as a crown, m. A bent map has little, and a canopy much."""
-    near = cKDTree(points[:, :2]).query(points[:: 1 + len(points) // SAMPLE_POINTS, :2], _BUMP_CELLS)[1]
+    near = SurfaceTree(points[:, :2]).query(points[:: 1 + len(points) // SAMPLE_POINTS, :2], _BUMP_CELLS)[1]
     return float(np.median(fit_heights(np.column_stack([points[:, :2], residuals_m])[near]).scatter))
 
 
@@ -189,7 +189,7 @@ def _segment(
     points: Floats, differences_m: Floats, slope: Floats, distance_m: float, options: GroundOptions
 ) -> _Sheets:
     """Joins smooth patches whose differences (n,) agree. `slope` (n, 2) is that of the terrain."""
-    near = np.asarray(cKDTree(points[:, :2]).query(points[:, :2], N_NEAR)[1])
+    near = np.asarray(SurfaceTree(points[:, :2]).query(points[:, :2], N_NEAR)[1])
     middle_m = np.median(differences_m[near], axis=1)
     thickness_m = np.quantile(np.abs(differences_m[near] - middle_m[:, None]), _THICKNESS_QUANTILE, axis=1)
     noise_m = float(np.quantile(thickness_m, options.thinnest_share))

@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from functools import cached_property
 
 import numpy as np
-from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
 from epitransfer.pipeline.refine.control.ground_layer import GroundLayer
 from epitransfer.pipeline.refine.control.limits import MISTAKE_SIGMAS, OUTLIER_SIGMAS, STANDING_M
 from epitransfer.pipeline.refine.control.reference_surface import N_NEAR
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 
 
 @dataclass(frozen=True)
@@ -42,9 +42,9 @@ class OpenGround:
         is_on_layer = layer.is_on_layer[is_covered]
         above_m = layer.above_m[is_covered]
         # A map may be bent in ways that the layer lacks, so heights count from the nearest smooth ground.
-        beside = cKDTree(points[is_on_layer, :2]).query(points[:, :2], N_NEAR)[1]
+        beside = SurfaceTree(points[is_on_layer, :2]).query(points[:, :2], N_NEAR)[1]
         bend_m = np.median(above_m[is_on_layer][beside], axis=1)
-        distance_m, near = map(np.asarray, cKDTree(points[:, :2]).query(points[:, :2], N_NEAR))
+        distance_m, near = map(np.asarray, SurfaceTree(points[:, :2]).query(points[:, :2], N_NEAR))
         of_patch_m = np.median(above_m[near], axis=1) - bend_m
 
         standing_m = max(STANDING_M, OUTLIER_SIGMAS * layer.thickness_m)
@@ -75,5 +75,5 @@ class OpenGround:
         return self.contains(np.column_stack([places[:, :2], np.full(len(places), np.finfo(np.float64).min)]))
 
     @cached_property
-    def _tree(self) -> cKDTree:
-        return cKDTree(self.ground[:, :2])
+    def _tree(self) -> SurfaceTree:
+        return SurfaceTree(self.ground[:, :2])

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 import numpy as np
-from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.facts import HeightModel
 from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
@@ -27,6 +26,7 @@ from epitransfer.pipeline.refine.control.surface_shift import (
     search_shift,
     search_turn,
 )
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 from epitransfer.pipeline.refine.control.survey_errors import INDEPENDENT, SurveyErrors
 
 LOOSE_STEPS = (0.6, 0.3, 0.15, 0.05)
@@ -159,15 +159,17 @@ class ReferenceSurface:
     def _index(self, returns: Floats, sample: Floats) -> float:
         """Takes these returns (n, 3); gives their noise at some places (k, 3), m."""
         self._returns = returns
-        self._tree = cKDTree(returns[:, :2], balanced_tree=False)
-        near, reach_m = self._find_returns(sample[:, :2], N_NEAR)
-        self._reach_m = _GAP * float(np.median(reach_m))
-        self.spacing_m = float(np.median(reach_m) * np.sqrt(np.pi / N_NEAR))
-        return measure_noise(fit_heights(near).scatter)
+        self._tree = SurfaceTree(returns[:, :2], balanced_tree=False)
+        # With a list of ranks, the tree answers. So few places would not repay its grid.
+        distance_m, rows = self._tree.query(sample[:, :2], [*range(1, min(N_NEAR, len(returns)) + 1)])
+        usual_m = float(np.median(distance_m[:, -1]))
+        self._reach_m = _GAP * usual_m
+        self.spacing_m = float(usual_m * np.sqrt(np.pi / N_NEAR))
+        return measure_noise(fit_heights(returns[rows]).scatter)
 
     @cached_property
-    def _tree_3d(self) -> cKDTree:
-        return cKDTree(self._returns, balanced_tree=False)
+    def _tree_3d(self) -> SurfaceTree:
+        return SurfaceTree(self._returns, balanced_tree=False)
 
     def find_neighbours(self, points: Floats, count: int) -> tuple[Floats, Bools]:
         """The returns (n, count, 3) nearest in the plan to points (n, 3), and whether (n,) they are near enough."""
@@ -198,7 +200,7 @@ class ReferenceSurface:
         trend_m = _fit_trend(points, relief_m, above_m, even)
         off_m = above_m - trend_m
         factor = float(np.clip(SIGMA_PER_MAD * np.median(np.abs(off_m / sigma_m)[even]), 1.0, most_factor))
-        around_m = off_m[even][cKDTree(points[even, :2]).query(points[:, :2], N_NEAR)[1]]
+        around_m = off_m[even][SurfaceTree(points[even, :2]).query(points[:, :2], N_NEAR)[1]]
         middle_m = np.median(around_m, axis=1)
         # A model of the terrain has no trees, but the map has.
         of_one_m, of_middle_m = (
@@ -229,7 +231,7 @@ class ReferenceSurface:
             return covariance
         xy = points[:, :2]
         differences = np.column_stack([xy, points[:, 2] - planes.height_at(xy)])[used]
-        neighbours = cKDTree(xy[used]).query(xy[used], N_NEAR)[1]
+        neighbours = SurfaceTree(xy[used]).query(xy[used], N_NEAR)[1]
         stated_m = np.sqrt(covariance[used, 2, 2][neighbours].mean(axis=1))
         return covariance * measure_noise(fit_heights(differences[neighbours]).scatter / stated_m) ** 2
 
@@ -438,7 +440,7 @@ def _measure_ground_noise(lowest: Floats) -> float:
     """An upper limit of the noise, from the lowest return (m, 3) at each place. These scatter half as much."""
     if len(lowest) < FEWEST_POINTS:
         return np.inf
-    rows = cKDTree(lowest[:, :2]).query(lowest[:: 1 + len(lowest) // SAMPLE_POINTS, :2], N_NEAR)[1]
+    rows = SurfaceTree(lowest[:, :2]).query(lowest[:: 1 + len(lowest) // SAMPLE_POINTS, :2], N_NEAR)[1]
     return 2.0 * measure_noise(fit_heights(lowest[rows]).scatter)
 
 

@@ -41,6 +41,7 @@ from epitransfer.pipeline.products.stereo.options import DENSE_OPTIONS
 from epitransfer.pipeline.products.stereo.rivals import measure_rivals
 from epitransfer.pipeline.products.stereo.sweep import GreyView, search_depths
 from epitransfer.pipeline.products.stereo.views import PinholeView
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 from epitransfer.pipeline.score.lidar_depth import HeightField
 from tests.support.scenes.refinement_scenes import (
     Errors,
@@ -87,6 +88,8 @@ def refine_and_fuse():
         log_of(logged(truth, Errors.none(4)), pairs), matches_by_pair(truth, pairs, np.random.default_rng(0), 30)
     )
     flight_fusion.compile_kernels()
+    returns, queries = np.random.default_rng(0).normal(size=(2, 100, 3))
+    SurfaceTree(returns).query(2.0 * queries, 5)
     find_nearest_places(*np.random.default_rng(0).normal(size=(2, 50, 2)))
 
 

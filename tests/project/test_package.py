@@ -55,9 +55,18 @@ def test_the_modules_of_a_user_stay_theirs(installed: Path, tmp_path: Path, is_e
     assert "frame_id" in python(site, tmp_path, "-m", "epitransfer", "schema", "frames").stdout
 
 
+def list_imports(*modules: str) -> set[str]:
+    code = f"import sys, {', '.join(f'epitransfer.{name}' for name in modules)}; print(*sys.modules)"
+    return {*subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()}
+
+
 def test_a_run_imports_no_slow_library_that_it_does_not_need() -> None:
     names = ("commands.run", "commands.workers", "ingest", "pair", "match", "refine", "depth", "fuse", "score")
-    modules = ", ".join(f"epitransfer.stages.{name}" for name in names)
-    code = f"import sys, {modules}; print(*sys.modules)"
-    imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert not {"pandas", "scipy.stats", "scipy.optimize", "scipy.fft", "fsspec", "torch", "plotly"} & {*imported}
+    imported = list_imports(*(f"stages.{name}" for name in names))
+    assert not {"pandas", "scipy.stats", "scipy.optimize", "scipy.fft", "fsspec", "torch", "plotly"} & imported
+
+
+def test_inspect_and_the_decoder_of_tiles_import_no_slow_library_that_they_do_not_need() -> None:
+    slow = {"numba", "rasterio", "shapely", "scipy.spatial", "scipy.ndimage"}
+    assert not {*slow, "laspy"} & list_imports("stages.commands.inspect", "pipeline.ingest.inspection")
+    assert not {*slow, "pydantic"} & list_imports("pipeline.score.lidar_store")

@@ -43,10 +43,10 @@ class SurfaceTree(cKDTree):
             return super().query(x, k, **options)
         queries = np.zeros((len(x), 3))
         queries[:, : self.m] = x
-        distances = np.empty((len(x), k))
+        distances = np.zeros((len(x), k))
         rows = np.zeros((len(x), k), np.int64)
         most = _CANDIDATES * (k + 4)
-        scratch = np.empty(most), np.empty(most, np.float32), np.empty(most, np.int64)
+        scratch = np.zeros(most), np.zeros(most, np.float32), np.zeros(most, np.int64)
         _fill_neighbours(self._buckets, queries, *scratch, distances, rows)
         if len(left := np.flatnonzero(rows[:, 0] == _UNDECIDED)):
             distances[left], rows[left] = super().query(queries[left, : self.m], range(1, k + 1))

@@ -13,11 +13,14 @@ import typer
 from epitransfer.pipeline.core.progress import format_duration
 from epitransfer.pipeline.core.terminal import show
 from epitransfer.pipeline.core.workers.machine import default_jobs
+from epitransfer.pipeline.ingest.inspection import advise, describe
+from epitransfer.pipeline.inputs.readers.log_formats import read_log
+from epitransfer.pipeline.inputs.readers.photos.photo_records import glance_at_photo
 from epitransfer.stages.commands.json_output import format_json
-from epitransfer.stages.engine.config import load_workflow
 from epitransfer.stages.engine.estimates import Workload, list_export_steps, measure_slowness
-from epitransfer.stages.engine.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
 
+# Those of a run without a workflow. To ask the registry would import the settings of all stages.
+USUAL_STAGES = ("ingest", "pair", "match", "refine", "depth", "fuse", "report")
 _USUAL_PRODUCTS = ("orthophoto", "surface", "terrain", "contours", "dense")
 _SHOWN_NAMES = 20
 
@@ -27,11 +30,6 @@ def command(
     as_json: Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")] = False,
 ) -> None:
     """Shows counts, time span, clock, poses, camera, heights and problems of each source, and the next command."""
-    # Slow to import, and `--help` does not need it.
-    from epitransfer.pipeline.ingest.inspection import advise, describe  # noqa: PLC0415
-    from epitransfer.pipeline.inputs.readers.log_formats import read_log  # noqa: PLC0415
-    from epitransfer.pipeline.inputs.readers.photos.photo_records import glance_at_photo  # noqa: PLC0415
-
     read = cache(glance_at_photo)
     reader = cache(read_log)
     found = []
@@ -52,6 +50,9 @@ def command(
 
 
 def _describe_workflow(name: str) -> dict[str, Any]:
+    from epitransfer.stages.engine.config import load_workflow  # noqa: PLC0415 - slow to import
+    from epitransfer.stages.engine.registry import CONFIG_MODELS  # noqa: PLC0415
+
     sections = load_workflow(Path(name), CONFIG_MODELS)
     settings = {f"{section}.{key}": value for section, keys in sections.items() for key, value in keys.items()}
     return {"kind": "workflow", "source": name, "sections": list(sections), "values": settings}
@@ -63,7 +64,7 @@ def _estimate_run(folders: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None
         return None
     megapixels = sum(one["photos"] * one["megapixels"] for one in folders) / photos
     load, slowness = Workload(photos, megapixels, default_jobs()), measure_slowness()
-    sparse_s = sum(load.seconds(name) for name in STAGES if name not in OPTIONAL_STAGES)
+    sparse_s = sum(map(load.seconds, USUAL_STAGES))
     exports_s = sum(map(load.seconds, list_export_steps(_USUAL_PRODUCTS, dense=True)))
     return {
         "jobs": load.jobs,

@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 from epitransfer.pipeline.ingest.inspection import advise, describe
+from epitransfer.stages.commands.inspect import USUAL_STAGES
+from epitransfer.stages.engine.registry import OPTIONAL_STAGES, STAGES
 from tests.support.files.photo_files import GIMBAL, PLACE, exif_block, write_photo
 
 # A known model would have its own lens.
@@ -63,3 +65,7 @@ def test_a_list_of_positions(tmp_path: Path, prefix: str, start: str) -> None:
 def test_the_log_of_another_flight(small_flight: Path, tmp_path: Path) -> None:
     (line,) = advice(write_photos(tmp_path, [None] * 3, None), small_flight / "logs" / "flight.BIN")
     assert line.startswith("not ready:")
+
+
+def test_the_estimate_counts_the_stages_of_a_run_without_a_workflow() -> None:
+    assert tuple(name for name in STAGES if name not in OPTIONAL_STAGES) == USUAL_STAGES

@@ -56,7 +56,7 @@ def _measure_box(points: Floats) -> tuple[Floats, Floats]:
     return np.array([axis.min() for axis in points.T[:2]]), np.array([np.ptp(axis) for axis in points.T[:2]])
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class HeightField:
     """The highest return in each cell of a ground grid."""
 
@@ -88,8 +88,12 @@ class HeightField:
         per_metre = np.array([1.0 / self.cell_m, 1.0 / self.cell_m, 1.0])
         start = (centre - np.append(self.origin_m, 0.0)) * per_metre
         met = np.array(lengths, np.float64)
-        _follow_rays(plain(self.top_m), float(self.top_m.max()), start, plain(rays * per_metre), met)
+        _follow_rays(plain(self.top_m), self._highest_m, start, plain(rays * per_metre), met)
         return met
+
+    @cached_property
+    def _highest_m(self) -> float:
+        return float(self.top_m.max())
 
     def height_at(self, east_m: Floats, north_m: Floats) -> Floats:
         """(...) height of the cell at each position, ENU m; -inf outside the grid."""

@@ -200,7 +200,7 @@ def position_error_sums(depth_m: Floats, reference_m: Floats, rays_in_enu: Float
     are not included, because they move both points.
     """
     squares = ((depth_m - reference_m)[:, None] * rays_in_enu) ** 2
-    return np.array([len(depth_m), math.fsum(squares[:, 2]), math.fsum(squares[:, :2].ravel())])
+    return np.array([len(depth_m), math.fsum(squares[:, 2].tolist()), math.fsum(squares[:, :2].ravel().tolist())])
 
 
 def describe_errors(error_m: Floats) -> dict[str, Any]:

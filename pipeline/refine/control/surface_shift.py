@@ -10,7 +10,8 @@ import scipy
 from scipy.ndimage import gaussian_filter, label
 from scipy.spatial import cKDTree
 
-from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats
+from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats, Ints
+from epitransfer.pipeline.core.geometry.nearest_places import UNDECIDED, find_nearest_places
 from epitransfer.pipeline.core.geometry.planes import fit_heights
 from epitransfer.pipeline.core.geometry.robust_fit import fit_most, geman_mcclure, huber
 from epitransfer.pipeline.refine.control.limits import MISTAKE_SIGMAS, MOST_SCALE_ERROR, OUTLIER_SIGMAS
@@ -140,7 +141,7 @@ def _try_shifts(
     terms = np.column_stack(quadratic_terms(*points.T[:2]))
     # Point by point, the queries stay in the processor's cache.
     moved = points[:, None, :2] + np.dstack([moves.real, moves.imag])
-    nearest = np.reshape(tree.query(moved.reshape(-1, 2))[1], moves.shape)
+    nearest = _find_nearest(tree, moved.reshape(-1, 2)).reshape(moves.shape)
     above_m = points[:, 2] - heights[nearest].T
     # As `fit_most`, but for all shifts at once.
     products = np.reshape(terms[:, :, None] * terms[:, None], (len(terms), -1))
@@ -153,6 +154,14 @@ def _try_shifts(
         weight = huber(size_m / np.maximum(usual_m, 1e-9)) ** 2
     scale_m = OUTLIER_SIGMAS * max(float(usual_m.min()), sigma_m)
     return np.log1p((off_m / scale_m) ** 2)
+
+
+def _find_nearest(tree: cKDTree, queries: Floats) -> Ints:
+    """(n,) the rows that `tree.query` gives for places (n, 2). Sorting into a grid pays only for many of them."""
+    rows = find_nearest_places(tree.data, queries) if len(queries) > tree.n else np.full(len(queries), UNDECIDED)
+    is_undecided = rows == UNDECIDED
+    rows[is_undecided] = tree.query(queries[is_undecided])[1]
+    return rows
 
 
 def _find_row_medians(values: Floats) -> Floats:

@@ -14,6 +14,7 @@ from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.compiled import in_place
 from epitransfer.pipeline.core.geometry.planes import fit_heights
 from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 
 # Number of rays per image side that define the view cone, and its safety factor.
 _ALONG_SIDE, _WIDER = 33, 1.05
@@ -55,7 +56,7 @@ def _measure_box(points: Floats) -> tuple[Floats, Floats]:
     return np.array([axis.min() for axis in points.T[:2]]), np.array([np.ptp(axis) for axis in points.T[:2]])
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class HeightField:
     """The highest return in each cell of a ground grid."""
 
@@ -87,8 +88,12 @@ class HeightField:
         per_metre = np.array([1.0 / self.cell_m, 1.0 / self.cell_m, 1.0])
         start = (centre - np.append(self.origin_m, 0.0)) * per_metre
         met = np.array(lengths, np.float64)
-        _follow_rays(plain(self.top_m), float(self.top_m.max()), start, plain(rays * per_metre), met)
+        _follow_rays(plain(self.top_m), self._highest_m, start, plain(rays * per_metre), met)
         return met
+
+    @cached_property
+    def _highest_m(self) -> float:
+        return float(self.top_m.max())
 
     def height_at(self, east_m: Floats, north_m: Floats) -> Floats:
         """(...) height of the cell at each position, ENU m; -inf outside the grid."""
@@ -120,7 +125,8 @@ def _follow_rays(top: Floats, highest: float, start: Floats, rays: Floats, met: 
 
 
 def compile_kernels() -> None:
-    """Compiles the loop, or reads it from disk."""
+    """Compiles the loops, or reads them from disk."""
+    SurfaceTree(np.eye(3)).query(np.eye(3))
     HeightField(np.zeros(2), 1.0, np.zeros((2, 2))).cast(np.ones(3), -np.ones((1, 3)), np.full(1, 2.0))
 
 
@@ -324,7 +330,7 @@ class SurfaceSamples:
     @cached_property
     def _tree(self) -> cKDTree:
         # Balancing would cost more than the few queries.
-        return cKDTree(self.pixels, balanced_tree=False, compact_nodes=False)
+        return SurfaceTree(self.pixels, balanced_tree=False, compact_nodes=False)
 
     def at(self, pixels: Floats) -> ReferenceDepths:
         """Reference depths at pixels (n, 2), from planes through the nearest measurements."""
@@ -369,7 +375,7 @@ def trace_depths(
     if tree.n < _CANDIDATES or not len(rows):
         return ReferenceDepths.empty(len(rays))
     _, near = tree.query(pose.centre + (met_m[rows, None] * rays[rows]) @ pose.rotation.T, _CANDIDATES)
-    in_cam = (tree.data[near] - pose.centre) @ pose.rotation
+    in_cam = (tree.data.take(near, axis=0) - pose.centre) @ pose.rotation
     inverse = 1.0 / in_cam[:, :, 2]
     offset = camera.focal_px * (in_cam[:, :, :2] * inverse[:, :, None] - rays[rows, None, :2])
     squares = np.einsum("nki,nki->nk", offset, offset)
@@ -398,6 +404,6 @@ def surface_spacing_m(points_in_enu_m: Floats) -> float:
         return float("inf")
     asked = kept[:: -(-len(kept) // _ASKED)]
     # The first neighbour is the return itself.
-    distance = np.asarray(cKDTree(kept).query(asked, k=NEIGHBOURS + 1)[0])[:, -1]
+    distance = np.asarray(cKDTree(kept, balanced_tree=False).query(asked, k=NEIGHBOURS + 1)[0])[:, -1]
     # Correct for the returns that were skipped.
     return float(np.median(distance) * np.sqrt(np.pi / NEIGHBOURS / stride))

@@ -16,7 +16,7 @@ def tags(card: str) -> None:
     """Pillow reads the size, EXIF and XMP of each photo."""
     from PIL import Image
 
-    for file in Path(card).rglob("*.JPG"):
+    for file in Path(card).rglob("*.[Jj][Pp][Gg]"):
         with Image.open(file) as photo:
             photo.getexif().get_ifd(0x8769)
             photo.info.get("xmp")

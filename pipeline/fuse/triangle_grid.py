@@ -1,4 +1,4 @@
-"""Tests rays against many triangles. A ray walks through the cells of a plan, and visits only the triangles of these."""
+"""Tests rays against many triangles. A ray walks through the cells of a plan, and visits only their triangles."""
 
 from __future__ import annotations
 
@@ -96,7 +96,8 @@ def _follow_rays(
             cell = row * width + column
             low = start[2] + min(entry * way[2], leaving * way[2])
             high = start[2] + max(entry * way[2], leaving * way[2])
-            if 0 <= column < width and 0 <= cell < len(heights) and heights[cell, 0] <= high and low <= heights[cell, 1]:
+            is_in_grid = 0 <= column < width and 0 <= cell < len(heights)
+            if is_in_grid and heights[cell, 0] <= high and low <= heights[cell, 1]:
                 for member in range(starts[cell], starts[cell + 1]):
                     found = max(found, _meet(places, triangles[members[member]], is_ignored, start, way))
             entry = leaving

@@ -12,9 +12,9 @@ from scipy.spatial import cKDTree
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats, Ints, plain
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.compiled import in_place
+from epitransfer.pipeline.core.geometry.nearest_places import SurfaceTree
 from epitransfer.pipeline.core.geometry.planes import fit_heights
 from epitransfer.pipeline.core.geometry.poses import CameraPose
-from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 
 # Number of rays per image side that define the view cone, and its safety factor.
 _ALONG_SIDE, _WIDER = 33, 1.05
@@ -125,8 +125,7 @@ def _follow_rays(top: Floats, highest: float, start: Floats, rays: Floats, met: 
 
 
 def compile_kernels() -> None:
-    """Compiles the loops, or reads them from disk."""
-    SurfaceTree(np.eye(3)).query(np.eye(3))
+    """Compiles the loop, or reads it from disk."""
     HeightField(np.zeros(2), 1.0, np.zeros((2, 2))).cast(np.ones(3), -np.ones((1, 3)), np.full(1, 2.0))
 
 

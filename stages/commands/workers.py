@@ -50,7 +50,7 @@ _KERNELS = (
     _Loops("core.geometry.nearest_places", ("score",), 1),
     _Loops("match.point_search", ("match",), 1),
     _Loops("fuse.flight_fusion", ("fuse",), 1),
-    _Loops("core.geometry.nearest_places", ("ingest", "match", "depth", "fuse"), 1, "compile_neighbours"),
+    _Loops("core.geometry.nearest_places", ("ingest", "match", "depth", "fuse", "score"), 1, "compile_neighbours"),
     _Loops("refine.flight.lens_loops", ("ingest", "refine"), 1),
     _Loops("match.two_nearest", ("ingest",), 1),
     _Loops("ingest.orientation.quick_sift", ("ingest",), 1),

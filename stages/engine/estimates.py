@@ -91,7 +91,7 @@ def measure_slowness() -> float:
     from PIL import Image  # noqa: PLC0415
 
     pixels, times_s = np.random.default_rng(0).integers(0, 256, (600, 800, 3), np.uint8), []
-    for _ in range(5):
+    for _ in range(3):
         began, stream = time.thread_time(), io.BytesIO()
         Image.fromarray(pixels).save(stream, "JPEG")
         for row in np.asarray(Image.open(stream), np.float64):

@@ -1,11 +1,13 @@
-"""Nearest neighbours in a plane by a grid of buckets. Among evenly spread places, that beats a k-d tree."""
+"""Nearest neighbours by a grid of buckets in the plan. Among evenly spread places, that beats a k-d tree."""
 
 from __future__ import annotations
 
 import math
-from typing import NamedTuple
+from functools import cached_property
+from typing import Any, NamedTuple
 
 import numpy as np
+from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints, plain
 from epitransfer.pipeline.core.geometry.compiled import in_place
@@ -16,22 +18,25 @@ UNDECIDED = -1
 _MOST_REACH = 32
 # Squared distances that differ by less than this share may change their order by rounding.
 _TIE = 1e-9
+# The places in a cell of a `SurfaceTree`, and the most places and rows of cells that it tries for each neighbour.
+_PER_CELL, _MOST_TRIED = 3.0, 60
 
 
 class _Buckets(NamedTuple):
-    """The order of places by their cells, row by row."""
+    """Places in the order of their cells, row by row."""
 
+    points: Floats  # (m, 3) the heights are zero in the plan
     corner: Floats  # (2,) of the grid
     cell: float  # side of a cell
-    rows: Ints  # (m,) of the places
+    rows: Ints  # (m,) as given
     starts: Ints  # (width * height + 1,) the first place of each cell
     width: int
     height: int
 
     @classmethod
     def sort(cls, places: Floats, per_cell: float) -> _Buckets:
-        """With about so many places (m, 2) in a cell, also if all lie on a line."""
-        columns = plain(places.T)
+        """With about so many places (m, 2 or 3) in a cell, also if all lie on a line."""
+        columns = plain(places.T[:2])
         corner = columns.min(axis=1)
         extent = columns.max(axis=1) - corner
         share = per_cell / len(places)
@@ -42,7 +47,25 @@ class _Buckets(NamedTuple):
         rows, filled = sort_by_group(row * width + column)
         starts = np.full(width * height + 1, len(places))
         starts[: len(filled)] = filled
-        return cls(corner, cell, rows, starts, width, height)
+        return cls(_with_heights(places.take(rows, 0)), corner, cell, rows, starts, width, height)
+
+    def query(self, queries: Floats, count: int, most_tried: float = math.inf) -> tuple[Floats, Ints]:
+        """As `find_neighbours`. The distances of a query that has tried too many places are infinite."""
+        squares = np.empty((len(queries), count))
+        nearest = np.zeros((len(queries), count), np.int64)
+        # The first circle holds about one and a half times as many places as are wanted.
+        reach = math.sqrt(0.5 * count * self.width * self.height / len(self.rows))
+        # Distances keep the caller's unit. So whole pixels have exact ties, which every machine breaks alike.
+        layout = *self.corner.tolist(), self.cell, reach, float(most_tried)
+        wanted = _with_heights(queries)
+        _fill_neighbours(self.points, self.starts, self.width, self.height, layout, wanted, squares, nearest)
+        return np.sqrt(squares), self.rows[nearest]
+
+
+def _with_heights(places: Floats) -> Floats:
+    points = np.zeros((len(places), 3))
+    points[:, : places.shape[1]] = places
+    return points
 
 
 def find_neighbours(places: Floats, queries: Floats, count: int) -> tuple[Floats, Ints]:
@@ -50,14 +73,31 @@ def find_neighbours(places: Floats, queries: Floats, count: int) -> tuple[Floats
 
     All must be finite, and `count` at most m.
     """
-    grid = _Buckets.sort(places, 0.5 * count)
-    squares = np.empty((len(queries), count))
-    nearest = np.zeros((len(queries), count), np.int64)
-    # Distances keep the caller's unit. So whole pixels have exact ties, which every machine breaks alike.
-    ordered = plain(places.take(grid.rows, 0))
-    layout = *grid.corner.tolist(), grid.cell
-    _fill_neighbours(ordered, grid.starts, grid.width, grid.height, layout, plain(queries), squares, nearest)
-    return np.sqrt(squares), grid.rows[nearest]
+    return _Buckets.sort(places, 0.5 * count).query(queries, count)
+
+
+class SurfaceTree(cKDTree):
+    """A k-d tree of points (m, 2 or 3) with the same neighbours, which it finds faster where they cover the plan.
+
+    The tree decides far queries, and neighbours at equal distances. A distance may differ in its last bit.
+    """
+
+    def query(self, x: Any, k: Any = 1, **options: Any) -> Any:  # type: ignore[override]
+        """As that of SciPy."""
+        if options or not isinstance(k, int) or k >= self.n or np.ndim(x) != 2 or not np.isfinite(x).all():
+            return super().query(x, k, **options)
+        queries = np.asarray(x)
+        distances, rows = self._buckets.query(queries, k + 1, _MOST_TRIED * (k + 4))
+        is_decided = np.all(distances[:, 1:] > (1.0 + _TIE) * distances[:, :-1], axis=1)
+        distances = distances[:, :k].copy()
+        rows = rows[:, :k].copy()
+        if len(left := np.flatnonzero(~is_decided)):
+            distances[left], rows[left] = super().query(queries[left], range(1, k + 1))
+        return (distances, rows) if k > 1 else (distances[:, 0], rows[:, 0])
+
+    @cached_property
+    def _buckets(self) -> _Buckets:
+        return _Buckets.sort(self.data, _PER_CELL)
 
 
 @in_place
@@ -65,23 +105,25 @@ def _fill_neighbours(
     places: Floats, starts: Ints, width: int, height: int, layout: tuple[float, ...], queries: Floats, squares: Floats,
     nearest: Ints,
 ) -> None:  # fmt: skip
-    """Seeks within a circle, which grows until it holds enough places. `layout` is the grid's corner and cell."""
-    west, south, cell = layout
+    """Seeks within a circle, which grows until it holds enough places."""
+    west, south, cell, first_reach, most_tried = layout
     last = squares.shape[1] - 1
     for query in range(len(queries)):
-        u, v = queries[query, 0], queries[query, 1]
+        u, v, w = queries[query, 0], queries[query, 1], queries[query, 2]
         x, y = (u - west) / cell, (v - south) / cell
-        reach = 1.0
-        found = 0
-        while found <= last and reach < math.inf:
+        reach = first_reach
+        found = tried = 0
+        while found <= last and reach < math.inf and tried <= most_tried:
             left = min(max(int(x - reach), 0), width)
             right = min(max(int(x + reach) + 1, 0), width)
             limit = reach * reach * cell * cell
             found = 0
             for row in range(max(int(y - reach), 0), min(int(y + reach) + 1, height)):
-                for place in range(starts[row * width + left], starts[row * width + right]):
-                    across, down = places[place, 0] - u, places[place, 1] - v
-                    square = across * across + down * down
+                first, end = starts[row * width + left], starts[row * width + right]
+                tried += 1 + end - first
+                for place in range(first, end if tried <= most_tried else first):
+                    across, down, up = places[place, 0] - u, places[place, 1] - v, places[place, 2] - w
+                    square = across * across + down * down + up * up
                     if square < limit:
                         rank = min(found, last)
                         while rank > 0 and squares[query, rank - 1] > square:
@@ -94,13 +136,15 @@ def _fill_neighbours(
                         if found > last:
                             limit = squares[query, last]
             reach *= 1.6
+        for rank in range(last + 1 if tried > most_tried else 0):
+            squares[query, rank] = math.inf
 
 
 def find_nearest_places(places: Floats, queries: Floats) -> Ints:
     """(n,) the row of the place (m, 2) that is nearest to each query (n, 2); `UNDECIDED` if it is far, or two are."""
     grid = _Buckets.sort(places, 1.0)
     found = np.full(len(queries), UNDECIDED, np.int64)
-    ordered, wanted = (plain((some - grid.corner) / grid.cell) for some in (places[grid.rows], queries))
+    ordered, wanted = (plain((some - grid.corner) / grid.cell) for some in (grid.points[:, :2], queries))
     _fill_nearest(ordered, grid.rows, grid.starts, grid.width, grid.height, wanted, found)
     return found
 

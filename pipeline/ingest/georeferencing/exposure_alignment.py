@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
-from scipy.special import ndtr
 
 from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Floats, Ints
 
@@ -292,6 +291,8 @@ def _residual_density(residual_s: Floats, tick_s: float, sigma_s: float) -> Floa
         both_s = float(np.hypot(sigma_s, tick_s / np.sqrt(12.0)))
         return np.exp(-0.5 * (residual_s / both_s) ** 2) / (both_s * np.sqrt(2.0 * np.pi))
     edge = tick_s / 2.0
+    from scipy.special import ndtr  # noqa: PLC0415 - slow to import, and tagged photos do not need it
+
     return (ndtr((residual_s + edge) / sigma_s) - ndtr((residual_s - edge) / sigma_s)) / tick_s
 
 

@@ -18,7 +18,11 @@ from epitransfer.pipeline.ingest.georeferencing.log_sources import LogSource, re
 from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams, Mount, select_streams
 from epitransfer.pipeline.ingest.georeferencing.photo_sets import select_best_bands
 from epitransfer.pipeline.ingest.georeferencing.rig import RigSettings
-from epitransfer.pipeline.ingest.georeferencing.stream_extraction import extract_stream_images, find_calibration
+from epitransfer.pipeline.ingest.georeferencing.stream_extraction import (
+    ImageChoice,
+    extract_stream_images,
+    find_calibration,
+)
 from epitransfer.pipeline.ingest.georeferencing.takeoff_height import TakeoffHeight
 from epitransfer.pipeline.ingest.model_placing import KnownSite
 from epitransfer.pipeline.ingest.orientation.options import ALL_RULES, OrientationOptions
@@ -149,10 +153,8 @@ def _extract_images(
 ) -> tuple[list[LogSource], Images]:
     """The images of bags and videos, and the sources with the lens and the up axis that these show."""
     spacing_m = None if config.frame_spacing_m == "auto" else float(config.frame_spacing_m)
-    offset_s = config.stated_offset_s or 0.0
-    extracted = extract_stream_images(
-        work, folders.images, sources, calibration, spacing_m, offset_s, folders.depth_images
-    )
+    choice = ImageChoice(spacing_m, config.span_s, config.stated_offset_s or 0.0)
+    extracted = extract_stream_images(work, folders.images, sources, calibration, choice, folders.depth_images)
     sources, images = check_lenses(work, sources, extracted, folders.images)
     return check_up_axes(work, sources, images), images
 

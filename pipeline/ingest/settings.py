@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Literal
 
-from pydantic import BaseModel, ConfigDict, Field, field_validator, model_validator
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Field,
+    ValidationError,
+    ValidatorFunctionWrapHandler,
+    field_validator,
+    model_validator,
+)
 
 from epitransfer.pipeline.core.errors import EpiTransferError
 from epitransfer.pipeline.core.geodesy.enu import AUTO_DATUM
@@ -120,8 +129,10 @@ class IngestConfig(SourceConfig):
     )
     frame_spacing_m: Annotated[float, Field(gt=0.0)] | Literal["auto"] = Field(
         "auto",
-        description="Distance between two images extracted from a bag or video (m); auto: by parallax in a bag, "
-        "1 m in a video",
+        description="Distance between two images extracted from a bag or video (m); auto: by parallax",
+    )
+    span_s: tuple[float, float] | None = Field(
+        None, description="Start and end of the part of each bag or video to take, after its beginning (s)"
     )
     pose_sigma_m: float = Field(
         0.01, gt=0.0, description="One sigma of positions in a local frame per axis, where the file states none (m)"
@@ -177,6 +188,15 @@ class IngestConfig(SourceConfig):
             raise ValueError("a name of up to 80 bytes in one line, other than NULL")
         return value
 
+    @field_validator("span_s", mode="wrap")
+    @classmethod
+    def _check_span(cls, value: object, parse: ValidatorFunctionWrapHandler) -> object:
+        with suppress(ValidationError):
+            span_s = parse(value)
+            if span_s is None or 0.0 <= span_s[0] < span_s[1]:
+                return span_s
+        raise ValueError("[start, end] in seconds with 0 <= start < end, such as [10, 35]")
+
     @field_validator("panel_reflectance", mode="before")
     @classmethod
     def _check_reflectance(cls, value: object) -> object:
@@ -219,6 +239,8 @@ class IngestConfig(SourceConfig):
     def _check_sources(self) -> IngestConfig:
         if not (self.photos or self.bags or self.videos):
             raise ValueError("set ingest.photos, ingest.bags or ingest.videos")
+        if self.span_s and not (self.bags or self.videos):
+            raise ValueError("ingest.span_s takes a part of ingest.videos or ingest.bags; remove it for photos")
         return self
 
     @property

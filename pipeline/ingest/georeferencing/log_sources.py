@@ -30,11 +30,15 @@ class LogSource:
 
     streams: LogStreams
     images: ImageStream | None = None
-    video: str = ""  # the video with these images; empty if they are in the log itself
-    recording: VideoRecording | None = None  # all files of that video, and its subtitles
+    files: tuple[VideoFile, ...] = ()  # of the video with these images; empty if they are in the log itself
+    recording: VideoRecording | None = None  # that video with its subtitles
     more: tuple[str, ...] = ()  # further files of a bag that was split
     rig: Rig | None = None  # of a bag with images
-    orientation: int = 1  # of the frames of a video, as the tag of EXIF
+
+    @property
+    def video(self) -> str:
+        """The first file of the video; empty for a log or a bag."""
+        return self.files[0].location if self.files else ""
 
 
 def read_sources(
@@ -117,10 +121,7 @@ def _join_videos(
     videos = []
     if tracks or any(subtitles for _, subtitles in files):
         videos = join_videos(files, partial(find_logged_video, logs=tracks) if tracks else None)
-    sources = [
-        LogSource(select(v.subtitles.log, None), v.images, v.files[0].location, v, orientation=v.files[0].orientation)
-        for v in videos
-    ]
+    sources = [LogSource(select(video.subtitles.log, None), video.images, video.files, video) for video in videos]
     joined = {file.location for video in videos for file in video.files}
     loss = "the video has no subtitles, so its frames have no positions. If the drone wrote an .SRT file, copy it too"
     for file in (file for file, _ in files if file.location not in joined):
@@ -131,7 +132,7 @@ def _join_videos(
             log = replace(
                 log, time_base=TimeBase("boot", np.zeros(1, np.int64), start_ns, source="its date"), losses=()
             )
-        sources.append(LogSource(select(log, None), file.frames, file.location, orientation=file.orientation))
+        sources.append(LogSource(select(log, None), file.frames, (file,)))
     return sources
 
 

@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from functools import partial
+from itertools import compress, groupby
 from pathlib import Path
 
-import cv2
 import numpy as np
 
-from epitransfer.pipeline.core.errors import MissingInformationError
-from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bytes, Floats, Ints
+from epitransfer.pipeline.core.errors import InputError, MissingInformationError
+from epitransfer.pipeline.core.facts import require
+from epitransfer.pipeline.core.geometry.arrays import Bytes, Floats, Ints
 from epitransfer.pipeline.core.workers.work import Work
 from epitransfer.pipeline.ingest.georeferencing.bag_images import write_bag_images
 from epitransfer.pipeline.ingest.georeferencing.camera_clock import format_time_span
 from epitransfer.pipeline.ingest.georeferencing.camera_pose import camera_poses
+from epitransfer.pipeline.ingest.georeferencing.key_frames import (
+    TRACKING_PX,
+    CameraPath,
+    Candidate,
+    KeyFrames,
+    list_candidates,
+    select_by_spacing,
+)
 from epitransfer.pipeline.ingest.georeferencing.log_sources import LogSource
 from epitransfer.pipeline.ingest.georeferencing.log_streams import LogStreams
 from epitransfer.pipeline.ingest.georeferencing.photo_poses import LogStamp
@@ -32,25 +40,43 @@ from epitransfer.pipeline.inputs.readers.flight_log import NS_PER_S, FlightLog, 
 from epitransfer.pipeline.inputs.readers.gps_time import ZONE_STEP_S
 from epitransfer.pipeline.inputs.readers.photos.camera_intrinsics import CameraCalibration
 from epitransfer.pipeline.inputs.readers.photos.photo_records import PhotoRecord, read_photo
-from epitransfer.pipeline.inputs.readers.photos.video import DecodedFrame, decode_frames
+from epitransfer.pipeline.inputs.readers.photos.pose_accuracy import CONSUMER
+from epitransfer.pipeline.inputs.readers.photos.video import DecodedFrame
+from epitransfer.pipeline.inputs.readers.video_recording import decode_files, find_intra_frames
 
-_LOOKS_HZ = 4
-_LOOK_PX = 480
-# As shares of the longer side: the median motion that makes a key frame, and the least one of the nearest tenth.
-_MOTION_SHARE, _LEAST_SHARE = 0.08, 0.02
-_CORNERS, _FEWEST_CORNERS = 200, 10
-
-# Parts of a stream are read in parallel. Each has enough images to make up for the seek.
-_IMAGES = 200
-# Steps shorter than this share of the spacing count as receiver noise.
-_NOISE_SHARE = 0.1
-# Least straight-line distance between two frames, as a share of the spacing; noise at hover stays below it.
-_STRAIGHT_SHARE = 0.5
-# Without a spacing: the way after which an image is due, and the least way between those that are looked at.
-_USUAL_SPACING_M, _LEAST_SPACING_M = 1.0, 0.05
+# The parts of a video are decoded side by side. Each opens the file again, and downloads it if it is remote.
+_SHORTEST_PART_NS, _MOST_PARTS = 10 * NS_PER_S, 16
+# The first image of a part is kept if it has this share of the motion that makes a key frame.
+_SEAM_STRICTNESS = 0.5
 # Written files in one shard.
 _FILES = 16
-_Job = tuple[int, LogSource, ImageStream, dict[int, Path]]  # With the number of the source, and the files by image
+
+
+@dataclass(frozen=True, slots=True)
+class ImageChoice:
+    """Which images of bags and videos the user wants."""
+
+    spacing_m: float | None  # None: by parallax
+    span_s: tuple[float, float] | None  # after the beginning of each bag or video
+    clock_offset_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class _Part:
+    """Images of one source that one worker reads in a row."""
+
+    source: int
+    prefix: Path  # of their files
+    candidates: Sequence[Candidate]
+    takes_all: bool
+
+
+@dataclass(frozen=True, slots=True)
+class _WrittenPart:
+    """The chosen images of a part."""
+
+    files: dict[int, Path]  # by number; that of a damaged image does not exist
+    ends: Sequence[tuple[Candidate, Bytes]] = ()  # the first and the last key frame of a video, in grey
 
 
 def extract_stream_images(
@@ -58,33 +84,21 @@ def extract_stream_images(
     folder: Path,
     sources: Sequence[LogSource],
     calibration: CameraCalibration | None,
-    spacing_m: float | None,
-    clock_offset_s: float,
+    choice: ImageChoice,
     depth_folder: Path | None = None,
 ) -> list[tuple[PhotoRecord, LogStamp]]:
-    """Writes images from bags and videos into a folder, in order of source and time; without a spacing, by parallax."""
-    jobs: list[_Job] = []
-    logs = [other.streams for other in sources]
-    # The images are named after their source, with its folder if names repeat.
-    filmed = [(number, source, source.images) for number, source in enumerate(sources) if source.images is not None]
-    prefixes = frame_ids([source.video or source.streams.log.location for _, source, _ in filmed])
-    for (number, source, stream), prefix in zip(filmed, prefixes, strict=True):
-        name = partial(_name_files, folder, prefix.replace("/", "_"), ".jpg" if source.video else ".png")
-        # Only its frames show where a video without subtitles or a flag lies in a log.
-        has_track = any(streams.track for streams in logs) and (source.recording or not source.video)
-        centres_m = _locate_images(source.streams, stream, logs, clock_offset_s) if has_track else None
-        if not source.video:
-            files = _write_from_bag(source, stream, centres_m, spacing_m, name, depth_folder)
-        elif centres_m is None:
-            files = _write_key_frames(source, name(_without_zoom(work, source, stream, _select_looks(stream.time_ns))))
-        else:
-            spaced = select_by_spacing(centres_m, spacing_m or _USUAL_SPACING_M)
-            files = _write_frames(work, source, name(_without_zoom(work, source, stream, spaced)))
-        size = max(_FILES, len(files) // _FILES)
-        listed = sorted(files.items())
-        jobs += [(number, source, stream, dict(listed[begin : begin + size])) for begin in range(0, len(listed), size)]
-    take = partial(_extract_shard, work.cache, calibration)
-    return [image for part in work.map(take, jobs, shard=1, label="bags") for image in part]
+    """Writes images from bags and videos into a folder, in order of source and time."""
+    parts = _plan_parts(work, folder, sources, choice)
+    written = list(work.map_each(partial(_write_part, sources, depth_folder), parts, "frames"))
+    files: list[tuple[int, int, Path]] = []
+    for number, own in groupby(zip(parts, written, strict=True), key=lambda both: both[0].source):
+        own_parts, own_written = zip(*own, strict=True)
+        # Without any detail, the later steps say what is wrong with the first image.
+        first = replace(own_parts[0], candidates=own_parts[0].candidates[:1], takes_all=True)
+        joined = _join_parts(own_written) or _write_part(sources, depth_folder, first).files
+        files += [(number, index, file) for index, file in sorted(joined.items())]
+    read = partial(_read_images, work.cache, calibration, sources)
+    return [image for shard in work.map(read, files, shard=_FILES, label="images") for image in shard]
 
 
 def check_stream_images(sources: Sequence[LogSource]) -> None:
@@ -101,44 +115,83 @@ def check_stream_images(sources: Sequence[LogSource]) -> None:
             _locate_images(source.streams, stream, logs, 0.0)
 
 
-def _name_files(folder: Path, prefix: str, suffix: str, numbers: Ints) -> dict[int, Path]:
-    return {number: folder / f"{prefix}_{number:06d}{suffix}" for number in numbers.tolist()}
+def _plan_parts(work: Work, folder: Path, sources: Sequence[LogSource], choice: ImageChoice) -> list[_Part]:
+    logs = [source.streams for source in sources]
+    filmed = [(number, source, source.images) for number, source in enumerate(sources) if source.images is not None]
+    # The images are named after their source, with its folder if names repeat.
+    prefixes = frame_ids([source.video or source.streams.log.location for _, source, _ in filmed])
+    spans = _select_spans(work, [source for _, source, _ in filmed], choice.span_s)
+    parts = []
+    for (number, source, stream), prefix, inside in zip(filmed, prefixes, spans, strict=True):
+        # Only its frames show where a video without subtitles or a flag lies in a log.
+        has_track = any(streams.track for streams in logs) and (source.recording or not source.video)
+        path = _locate_images(source.streams, stream, logs, choice.clock_offset_s) if has_track else None
+        if path and choice.spacing_m:
+            spaced = inside[select_by_spacing(path.centres_m[inside], choice.spacing_m)]
+            candidates = [Candidate(index, is_due=True) for index in spaced.tolist()]
+        else:
+            candidates = list_candidates(inside, stream.time_ns, path)
+        if not candidates:
+            continue
+        rows = _split_video(source, stream, _without_zoom(work, source, candidates)) if source.video else [candidates]
+        takes_all = bool(path and choice.spacing_m)
+        parts += [_Part(number, folder / prefix.replace("/", "_"), row, takes_all) for row in rows]
+    if choice.span_s and filmed and not parts:
+        raise _empty_span_error([source for _, source, _ in filmed], choice.span_s)
+    return parts
 
 
-def _write_from_bag(
-    source: LogSource,
-    stream: ImageStream,
-    centres_m: Floats | None,
-    spacing_m: float | None,
-    name: Callable[[Ints], dict[int, Path]],
-    depth_folder: Path | None,
-) -> dict[int, Path]:
-    """The chosen images. The file of a damaged one does not exist."""
-    looks = _select_looks(stream.time_ns)
-    due = looks[:1]
-    if centres_m is not None:
-        due = select_by_spacing(centres_m, spacing_m or _USUAL_SPACING_M)
-        looks = due if spacing_m else looks[select_by_spacing(centres_m[looks], _LEAST_SPACING_M)]
-    key_frames, of_due = _KeyFrames(), name(due)
-
-    def accepts(number: int, grey: Bytes) -> bool:
-        return key_frames.accepts(grey, is_due=number in of_due)
-
-    written = write_bag_images(source, stream, name(looks) | of_due, None if looks is due else accepts, depth_folder)
-    return {number: file for number, file in {**of_due, **written}.items() if file}
+def _time_images(source: LogSource) -> Floats:
+    """(n,) seconds after the beginning of a bag or a video, as a player shows them."""
+    stream = source.recording.images if source.recording else require(source.images)
+    return (stream.time_ns - stream.time_ns[:1] + stream.lead_ns) / NS_PER_S
 
 
-def _without_zoom(work: Work, source: LogSource, stream: ImageStream, chosen: Ints) -> Ints:
+def _select_spans(work: Work, sources: Sequence[LogSource], span_s: tuple[float, float] | None) -> list[Ints]:
+    """The numbers of the images inside the span, for each source."""
+    start_s, end_s = span_s or (-np.inf, np.inf)
+    spans = [np.flatnonzero((time_s >= start_s) & (time_s <= end_s)) for time_s in map(_time_images, sources)]
+    if any(map(len, spans)):
+        for source in (source for source, inside in zip(sources, spans, strict=True) if not len(inside)):
+            work.warn(f"{source.video or source.streams.log.location} is left out: it has no image in ingest.span_s")
+    return spans
+
+
+def _empty_span_error(sources: Sequence[LogSource], span_s: tuple[float, float]) -> InputError:
+    last_s = max(_time_images(source)[-1] for source in sources)
+    return InputError(
+        "E-VIDEO-15",
+        "ingest.span_s holds no usable image of the video or bag",
+        where=", ".join(source.video or source.streams.log.location for source in sources),
+        found=f"the span from {span_s[0]:g} to {span_s[1]:g} s; the last image is at {last_s:.1f} s",
+        expected="seconds after the beginning of the recording, with images and their positions between them",
+        hint="change ingest.span_s, or remove it to take the whole recording",
+    )
+
+
+def _without_zoom(work: Work, source: LogSource, candidates: list[Candidate]) -> list[Candidate]:
     if source.recording:
-        zooming = source.recording.is_zooming(stream.time_ns[chosen])
+        time_ns = require(source.images).time_ns[[candidate.number for candidate in candidates]]
+        zooming = source.recording.is_zooming(time_ns)
         if zooming.any() and not zooming.all():
-            work.warn(f"{source.video}: {zooming.sum()} of {len(chosen)} frames are left out: the camera zooms")
-            return chosen[~zooming]
-    return chosen
+            work.warn(f"{source.video}: {zooming.sum()} of {len(time_ns)} tested frames are left out: the camera zooms")
+            return list(compress(candidates, ~zooming))
+    return candidates
 
 
-def _locate_images(own: LogStreams, stream: ImageStream, logs: Sequence[LogStreams], clock_offset_s: float) -> Floats:
-    """(n, 3) by the first log that has positions at their times."""
+def _split_video(source: LogSource, stream: ImageStream, candidates: Sequence[Candidate]) -> list[list[Candidate]]:
+    """Parts that begin where a decoder can start, so that no frame is decoded twice."""
+    numbers = np.array([candidate.number for candidate in candidates])
+    start_ns = stream.time_ns[find_intra_frames(source.files, numbers)]
+    start_ns -= start_ns[0]
+    labels = start_ns // max(_SHORTEST_PART_NS, start_ns[-1] // _MOST_PARTS + 1)
+    return [list(compress(candidates, labels == label)) for label in np.unique(labels)]
+
+
+def _locate_images(
+    own: LogStreams, stream: ImageStream, logs: Sequence[LogStreams], clock_offset_s: float
+) -> CameraPath:
+    """By the first log that has positions at their times."""
     others = [streams for streams in logs if streams is not own and streams.clock is not None and own.clock is not None]
     stated_ns = round(clock_offset_s * 1e9)
     for streams in [own, *others]:
@@ -146,53 +199,41 @@ def _locate_images(own: LogStreams, stream: ImageStream, logs: Sequence[LogStrea
             at_ns = stream.time_ns + own.offsets.delay_ns
             if streams is not own:
                 at_ns = streams.log_from_utc(own.utc_from_log(stream.time_ns + stated_ns))
-            centres_m = camera_poses(streams, at_ns).centre_m
-            if np.isfinite(centres_m).all(axis=1).any():
-                return centres_m
+            poses = camera_poses(streams, at_ns)
+            if np.isfinite(poses.centre_m).all(axis=1).any():
+                sigmas_m = poses.positions.sigma_horizontal_m if poses.positions else np.zeros(1)
+                return CameraPath(poses.centre_m, float(np.median(np.nan_to_num(sigmas_m, nan=CONSUMER.horizontal_m))))
     raise _no_positions_error(own, [streams for streams in others if streams.track], stream)
 
 
-def select_by_spacing(positions_enu_m: Floats, spacing_m: float) -> Ints:
-    """Selects frames at a spacing along the path of (n, 3) positions; those with NaN are not selected."""
-    points = np.asarray(positions_enu_m, np.float64)
-    known = np.flatnonzero(np.isfinite(points).all(axis=1))
-    if not len(known):
-        return np.empty(0, np.int64)
-    chosen = [int(known[0])]
-    last = corner = tuple(points[known[0]])
-    way_m = 0.0
-    for index, point in zip(known[1:].tolist(), map(tuple, points[known[1:]].tolist()), strict=True):
-        step_m = math.dist(point, corner)
-        if way_m + step_m >= spacing_m and math.dist(point, last) >= _STRAIGHT_SHARE * spacing_m:
-            chosen.append(index)
-            last, corner, way_m = point, point, 0.0
-        elif step_m >= _NOISE_SHARE * spacing_m:
-            corner, way_m = point, way_m + step_m
-    return np.array(chosen, np.int64)
+def _write_part(sources: Sequence[LogSource], depth_folder: Path | None, part: _Part) -> _WrittenPart:
+    """Reads the candidates of a part once, and writes the chosen ones."""
+    source = sources[part.source]
+    candidates = {candidate.number: candidate for candidate in part.candidates}
+    suffix = ".jpg" if source.video else ".png"
+    files = {number: Path(f"{part.prefix}_{number:06d}{suffix}") for number in candidates}
+    key_frames = KeyFrames()
+    ends: list[tuple[Candidate, Bytes]] = []
 
+    def accepts(number: int, grey: Bytes) -> bool:
+        return key_frames.accepts(candidates[number], grey)
 
-def _write_key_frames(source: LogSource, candidates: dict[int, Path]) -> dict[int, Path]:
-    """Writes those frames of a video in which the scene has moved far enough."""
-    key_frames = _KeyFrames()
-    frames = _decode_frames(source, candidates)
-    written = {
-        number: _write_frame(candidates[number], frame)
-        for number, frame in frames
-        if key_frames.accepts(frame.to_grey(_LOOK_PX))
-    }
-    # Without any detail, the later steps say what is wrong with the first image.
-    return written or _write_frame_shard(source, list(candidates.items())[:1])
-
-
-def _write_frames(work: Work, source: LogSource, files: dict[int, Path]) -> dict[int, Path]:
-    shards = work.map(partial(_write_frame_shard, source), list(files.items()), shard=_IMAGES, label="frames")
-    return {number: file for shard in shards for number, file in shard.items()}
-
-
-def _write_frame_shard(source: LogSource, numbered: Sequence[tuple[int, Path]]) -> dict[int, Path]:
-    """The file of a damaged frame does not exist."""
-    files = dict(numbered)
-    return files | {number: _write_frame(files[number], frame) for number, frame in _decode_frames(source, files)}
+    if source.video:
+        written: dict[int, Path | None] = {}
+        for number, frame in decode_files(source.files, np.array([*candidates])):
+            written[number] = None
+            if part.takes_all:
+                written[number] = _write_frame(files[number], frame)
+            elif accepts(number, grey := frame.to_grey(TRACKING_PX)):
+                written[number] = _write_frame(files[number], frame)
+                ends = [*ends[:1], (candidates[number], grey)]
+    else:
+        written = write_bag_images(
+            source, require(source.images), files, None if part.takes_all else accepts, depth_folder
+        )
+    # A damaged image is reported if it was due.
+    due = {number: files[number] for number, one in candidates.items() if one.is_due or part.takes_all}
+    return _WrittenPart({number: file for number, file in (due | written).items() if file}, ends)
 
 
 def _write_frame(file: Path, frame: DecodedFrame) -> Path:
@@ -201,10 +242,18 @@ def _write_frame(file: Path, frame: DecodedFrame) -> Path:
     return file.with_suffix(suffix)
 
 
-def _decode_frames(source: LogSource, numbers: Iterable[int]) -> Iterable[tuple[int, DecodedFrame]]:
-    if source.recording:
-        return source.recording.decode_frames(np.fromiter(numbers, np.int64))
-    return decode_frames(source.video, numbers)
+def _join_parts(parts: Sequence[_WrittenPart]) -> dict[int, Path]:
+    """The files of one source. Each part begins with a key frame, which goes if it is too near to the one before."""
+    files = {number: file for part in parts for number, file in part.files.items()}
+    last = None
+    for ends in (part.ends for part in parts if part.ends):
+        seam = KeyFrames()
+        if last and seam.accepts(*last) and not seam.accepts(*ends[0], _SEAM_STRICTNESS):
+            files.pop(ends[0][0].number).unlink()
+            last = ends[-1] if ends[1:] else last
+        else:
+            last = ends[-1]
+    return files
 
 
 def _no_positions_error(own: LogStreams, others: Sequence[LogStreams], stream: ImageStream) -> MissingInformationError:
@@ -239,28 +288,31 @@ def _suggest_zone(time_ns: Nanoseconds, first_ns: int, last_ns: int) -> str:
     return f"{inside.max()} of {len(time_ns)} images are inside the log with --set ingest.clock_offset_s={zone_s}"
 
 
-def _extract_shard(
-    cache: Path, calibration: CameraCalibration | None, jobs: Sequence[_Job]
+def _read_images(
+    cache: Path,
+    calibration: CameraCalibration | None,
+    sources: Sequence[LogSource],
+    files: Sequence[tuple[int, int, Path]],
 ) -> list[tuple[PhotoRecord, LogStamp]]:
+    """The records of written images; each has the number of its source, its own number and its file."""
     out = []
-    for number, source, stream, files in jobs:
-        given, what = (
-            calibration or find_calibration(source.streams.log, stream.frame),
-            "video" if source.video else "bag",
-        )
+    for number, index, file in files:
+        source = sources[number]
+        stream = require(source.images)
+        time_ns = int(stream.time_ns[index])
+        what = "video" if source.video else "bag"
         undecoded = f"damaged {what}: this image cannot be decoded; copy the {what} again"
-        for index, file in files.items():
-            time_ns = int(stream.time_ns[index])
-            record = PhotoRecord(f"{RUN_IMAGES}{file.name}", file.stem, image_problem=undecoded)
-            if file.exists():
-                camera = source.recording.camera_at(time_ns, given) if source.recording else given
-                read = read_photo(str(file), camera, decode=partial(store_copies, cache))
-                orientation = source.orientation if source.video else read.orientation
-                record = replace(read, location=record.location, orientation=orientation)
-            time = source.streams.utc_datetime(time_ns)
-            notes = (*record.notes, stream.note) if stream.note else record.notes
-            record = replace(record, time=time, time_source="header stamp" if time else "", notes=notes)
-            out.append((record, LogStamp(number, time_ns)))
+        record = PhotoRecord(f"{RUN_IMAGES}{file.name}", file.stem, image_problem=undecoded)
+        if file.exists():
+            given = calibration or find_calibration(source.streams.log, stream.frame)
+            camera = source.recording.camera_at(time_ns, given) if source.recording else given
+            read = read_photo(str(file), camera, decode=partial(store_copies, cache))
+            orientation = source.files[0].orientation if source.video else read.orientation
+            record = replace(read, location=record.location, orientation=orientation)
+        time = source.streams.utc_datetime(time_ns)
+        notes = (*record.notes, stream.note) if stream.note else record.notes
+        record = replace(record, time=time, time_source="header stamp" if time else "", notes=notes)
+        out.append((record, LogStamp(number, time_ns)))
     return out
 
 
@@ -272,40 +324,3 @@ def find_calibration(log: FlightLog, frame: str) -> CameraCalibration | None:
         return None
     found = CameraCalibration.calibrated(chosen[0].camera, f"{log.format_name} {chosen[0].stream}")
     return replace(found, stated=chosen[0].stated)
-
-
-def _select_looks(time_ns: Nanoseconds) -> Ints:
-    """The images that are looked at."""
-    return np.unique((time_ns - time_ns[:1]) * _LOOKS_HZ // NS_PER_S, return_index=True)[1]
-
-
-class _KeyFrames:
-    """Follows the corners of the last key frame through the next images."""
-
-    def __init__(self) -> None:
-        self._before: Bytes | None = None
-        # Of each corner: where it was there, and where it is now.
-        self._tracks: AnyArray = np.empty((0, 2, 2), np.float32)
-        self._fewest = 1
-
-    def accepts(self, grey: Bytes, *, is_due: bool = False) -> bool:
-        """Whether the next image is one: the scene has moved far enough, or half of it is gone.
-
-        One that `is_due` by the camera's way needs less. Ahead of a camera that flies forward, little moves.
-        """
-        scale = _LOOK_PX / max(grey.shape)
-        picture = np.asarray(cv2.resize(grey, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA), np.uint8)
-        before, tracks = self._before, self._tracks
-        if before is not None and len(tracks) and before.shape == picture.shape:
-            now, found, _ = cv2.calcOpticalFlowPyrLK(before, picture, tracks[:, 1].copy(), np.empty(0), maxLevel=4)
-            tracks = np.stack([tracks[:, 0], now], axis=1)[found[:, 0] > 0]
-        self._before, self._tracks = picture, tracks
-        if len(tracks) >= self._fewest:
-            usual, nearest = np.quantile(np.linalg.norm(tracks[:, 1] - tracks[:, 0], axis=1), (0.5, 0.9)) / _LOOK_PX
-            if not (usual > _MOTION_SHARE or (is_due and nearest > _LEAST_SHARE)):
-                return False
-        corners = cv2.goodFeaturesToTrack(picture, _CORNERS, 0.01, 8.0)
-        if corners is None or len(corners) < _FEWEST_CORNERS:
-            return is_due
-        self._tracks, self._fewest = np.repeat(corners, 2, axis=1), len(corners) // 2
-        return True

@@ -183,6 +183,7 @@ class ImageStream:
     note: str = ""  # Known problem of the times, or empty
     log_ns: Nanoseconds | None = None  # (n,) when a bag recorded them; its index finds them by these times
     identity: StreamIdentity = _NO_IDENTITY
+    lead_ns: int = 0  # From the beginning of a bag to the first image
 
 
 @dataclass(frozen=True, slots=True)

@@ -107,25 +107,6 @@ class VideoRecording:
         times = [file.frames.time_ns + round(at_s * NS_PER_S) for file, at_s in zip(self.files, starts_s, strict=True)]
         return replace(self.files[0].frames, time_ns=np.concatenate(times))
 
-    def count_keyframes(self, number: int) -> int:
-        """The frames up to this one at which a decoder can start. In a file without an index, all count."""
-        flags = [file.index.is_keyframe if file.index else np.ones(len(file.frames.time_ns)) for file in self.files]
-        return int(np.count_nonzero(np.concatenate(flags)[: number + 1]))
-
-    def decode_frames(self, numbers: Ints) -> Iterator[tuple[int, DecodedFrame]]:
-        """Yields frames by their ascending numbers. Damaged frames are skipped."""
-        first = 0
-        for file in self.files:
-            end = first + len(file.frames.time_ns)
-            if in_file := (numbers[(numbers >= first) & (numbers < end)] - first).tolist():
-                for number, frame in decode_frames(file.location, in_file, file.index):
-                    yield first + number, frame
-            first = end
-
-    def read_frames(self, numbers: Ints) -> Iterator[tuple[int, bytes, str]]:
-        """The same as number, PNG and suffix."""
-        return ((number, *frame.encode(lossless=True)) for number, frame in self.decode_frames(numbers))
-
     def camera_at(self, at_ns: int, given: CameraCalibration | None) -> CameraCalibration:
         """The camera at a time of the subtitles. A calibration `given` by the user is that of the least zoom."""
         cues, size = self.subtitles, self.files[0].frames
@@ -152,6 +133,24 @@ class VideoRecording:
     def _cues_at(self, at_ns: Nanoseconds) -> Ints:
         # Subtitles have whole milliseconds.
         return np.maximum(np.searchsorted(self.subtitles.time_ns, at_ns + 1_000_000, side="right") - 1, 0)
+
+
+def find_intra_frames(files: Sequence[VideoFile], numbers: Ints) -> Ints:
+    """For frames that are numbered through all files: the last one at which a decoder can start."""
+    flags = [file.index.is_keyframe if file.index else np.ones(len(file.frames.time_ns)) for file in files]
+    starts = np.union1d(0, np.flatnonzero(np.concatenate(flags)))
+    return starts[np.searchsorted(starts, numbers, side="right") - 1]
+
+
+def decode_files(files: Sequence[VideoFile], numbers: Ints) -> Iterator[tuple[int, DecodedFrame]]:
+    """Yields frames by their ascending numbers through all files. Damaged frames are skipped."""
+    first = 0
+    for file in files:
+        end = first + len(file.frames.time_ns)
+        if in_file := (numbers[(numbers >= first) & (numbers < end)] - first).tolist():
+            for number, frame in decode_frames(file.location, in_file, file.index):
+                yield first + number, frame
+        first = end
 
 
 def read_video_file(location: str) -> tuple[VideoFile, Subtitles | None]:

@@ -30,7 +30,7 @@ from epitransfer.pipeline.inputs.images.reading import stretch_contrast
 from epitransfer.pipeline.inputs.readers.flight_log import NS_PER_S, nearest_index
 from epitransfer.pipeline.inputs.readers.interpolation import find_brackets, interpolate, rotations_at
 from epitransfer.pipeline.inputs.readers.photos.pose_accuracy import CONSUMER
-from epitransfer.pipeline.inputs.readers.video_recording import VideoRecording
+from epitransfer.pipeline.inputs.readers.video_recording import VideoRecording, decode_files, find_intra_frames
 
 # The camera should move this share of its height in a step.
 _STEP_SHARE = 0.15
@@ -210,7 +210,7 @@ def _measure_steps(work: Work, video: VideoRecording, track: LoggedTrack, option
     count = min(len(rows), _ROWS_TO_SEARCH if video.spare_s and not video.lead_s else _ROWS_TO_CHECK)
     rows = [rows[k] for k in np.linspace(0, len(rows) - 1, count).round().astype(int)]
     # Rows behind one keyframe share a decoder; each would otherwise decode the frames of those before it again.
-    groups = [list(group) for _, group in groupby(rows, key=lambda row: video.count_keyframes(row[0]))]
+    groups = [list(group) for _, group in groupby(rows, key=lambda row: find_intra_frames(video.files, row[:1]).item())]
     shards = work.map(partial(_link_rows, video, options), groups, shard=1, label="videos")
     links = [link for shard in shards for link in shard]
     cosines = [[_bend_cosine(links, k - back, k) for k in range(len(links))] for back in _BEND_STEPS]
@@ -238,7 +238,7 @@ def _link_rows(video: VideoRecording, options: OrientationOptions, groups: Seque
     unknown = CameraPose(np.full((3, 3), np.nan), np.zeros(3))
     time_ns = video.images.time_ns
     frames = {}
-    for number, frame in video.decode_frames(np.unique(np.concatenate(rows))):
+    for number, frame in decode_files(video.files, np.unique(np.concatenate(rows))):
         camera = video.camera_at(int(time_ns[number]), None).camera
         photo = LinkedPhoto(number, ImageFile("", ""), camera, unknown)
         frames[number] = photo, stretch_contrast(frame.to_grey(_SMALL_PX))

@@ -157,10 +157,10 @@ class _FlightLogBuilder:
         attitudes = _without_empty([*self._attitudes(transforms), *of_px4[1]])
         keys = (key for kind in ("pose", "edge", "static") for key in self._streams[kind])
         placed = {frame for key in keys for frame in (key.frame, key.child)}
-        images, cameras, views = calibrate_images(
-            _without_empty(self._images()), self._calibrations(), placed - {""}, self._losses
-        )
         first_ns, last_ns = bag.span_ns or (0, 0)
+        images, cameras, views = calibrate_images(
+            _without_empty(self._images(first_ns)), self._calibrations(), placed - {""}, self._losses
+        )
         metadata = {"duration_s": (last_ns - first_ns) / NS_PER_S, "topics": dict(sorted(bag.topic_types.items()))}
         facts = {
             "attitude_frames": {stream.stream: stream.child for stream in attitudes},
@@ -348,14 +348,15 @@ class _FlightLogBuilder:
                 self._losses.append(f"{topic} {parent}>{child}: changes {changes} times, the last one is used")
         return tuple(out)
 
-    def _images(self) -> list[ImageStream]:
+    def _images(self, begin_ns: int) -> list[ImageStream]:
         out = []
         for key, stream in self._streams["image"].items():
             frame, encoding, width, height = stream.facts
             identity = replace(self._identify("image", key, find_subject("image", key.topic, encoding)), frame=frame)
             time_ns, index, note = self._order(key.topic, stream)
             log_ns = stream.times_ns[1][index]
-            out.append(ImageStream(key.topic, time_ns, frame, encoding, width, height, note, log_ns, identity))
+            lead_ns = int(log_ns[0]) - begin_ns if len(log_ns) else 0
+            out.append(ImageStream(key.topic, time_ns, frame, encoding, width, height, note, log_ns, identity, lead_ns))
         return out
 
     def _sweeps(self) -> list[SweepStream]:

@@ -146,13 +146,13 @@ class _FrameDecoder:
         self._container, self._stream, self._index = container, stream, index
         self._frames: Iterator[VideoFrame] = iter(())
         self._at = -1
+        self._starts = np.union1d(0, np.flatnonzero(index.is_keyframe))
 
     def frame(self, at: int) -> VideoFrame | None:
         """Decodes frame number `at`; None if it is damaged."""
         import av  # noqa: PLC0415 - heavy
 
-        keys = np.flatnonzero(self._index.is_keyframe[: at + 1])
-        key = int(keys[-1]) if len(keys) else 0
+        key = int(self._starts[np.searchsorted(self._starts, at, side="right") - 1])
         target = int(self._index.pts[at])
         # Other frames may be intact.
         with suppress(av.FFmpegError):

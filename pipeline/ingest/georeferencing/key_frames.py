@@ -19,12 +19,12 @@ _CORNERS, _FEWEST_CORNERS = 200, 10
 _MOTION_SHARE = 0.08
 # A turn on the spot gives no parallax, so its images only need to overlap.
 _TURN_SHARE = 0.2
-# Ahead of a camera that flies forward, little moves. There, this motion of the nearest tenth is enough.
-_FORWARD_SHARE = 0.02
-# The flight is forward if the motion that all corners share is less than this part of their median motion.
-_ALIKE_SHARE = 0.7
-# An image is due after this way, so that a low and fast flight has enough candidates.
+# After this way an image is due: a low and fast flight needs these candidates, and their motion is surely parallax.
 _DUE_M = 1.0
+# The motion of the nearest tenth that is then enough. Ahead of a camera that flies forward, little moves.
+_SIDEWAYS_SHARE, _FORWARD_SHARE = 0.06, 0.02
+# The flight is forward if the motion that the corners have in common is below this part of their median motion.
+_COMMON_SHARE = 0.7
 # No log shows a shorter move.
 _LEAST_MOVE_M = 0.05
 # Steps shorter than this share of the spacing count as receiver noise.
@@ -128,7 +128,7 @@ def _is_far_enough(flow: AnyArray, key: Candidate, candidate: Candidate) -> bool
     median, nearest = np.quantile(np.linalg.norm(flow, axis=1), (0.5, 0.9))
     if candidate.is_due:
         # The corners move in all directions only if the epipole lies among them.
-        is_forward = np.linalg.norm(np.median(flow, axis=0)) < _ALIKE_SHARE * median
-        return bool(median > _MOTION_SHARE or (is_forward and nearest > _FORWARD_SHARE))
+        is_forward = np.linalg.norm(np.median(flow, axis=0)) < _COMMON_SHARE * median
+        return bool(nearest > (_FORWARD_SHARE if is_forward else _SIDEWAYS_SHARE))
     hovers = math.dist(key.centre_m, candidate.centre_m) < candidate.least_move_m
     return bool(median > (_TURN_SHARE if hovers else _MOTION_SHARE))

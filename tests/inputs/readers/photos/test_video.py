@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from PIL import ExifTags, Image, ImageOps
 
 from epitransfer.pipeline.core.errors import InputError
-from epitransfer.pipeline.ingest.georeferencing.stream_extraction import select_by_spacing
+from epitransfer.pipeline.ingest.georeferencing.key_frames import select_by_spacing
 from epitransfer.pipeline.inputs.readers.files import find_subtitles
 from epitransfer.pipeline.inputs.readers.photos.video import describe_video
 from epitransfer.pipeline.inputs.readers.video_recording import read_video_file

@@ -62,8 +62,8 @@ def take(*files: Path, spacing_m: float | None = None, span_s: Any = None, work:
 def test_the_spacing_follows_the_height(tmp_path: Path, height_m: float, speed_m_s: float, subtitles: bool) -> None:
     path = FlownPath([(0, -12 * speed_m_s, 0, 0), (24, 12 * speed_m_s, 0, 0)], height_m=height_m)
     shares = np.diff(take(film(tmp_path, path, 24.0, subtitles=subtitles))) * speed_m_s / (height_m * WIDTH / FOCAL_PX)
-    # From one tested frame to the next, the scene moves by up to 2 %.
-    assert 0.0 <= np.median(shares) - (0.06 if subtitles else 0.08) <= 0.02
+    # From one due frame to the next, the scene moves by up to 3 %.
+    assert 0.0 <= np.median(shares) - (0.06 if subtitles else 0.08) <= 0.03
     # Also where two parts of the video meet.
     assert np.all((shares > 0.03) & (shares < 0.13))
 

@@ -30,6 +30,15 @@ def photos(folder: str) -> None:
         cv2.imread(str(file))
 
 
+def frames(video: str) -> None:
+    """FFmpeg decodes each frame once."""
+    import av
+
+    with av.open(video) as container:
+        for _ in container.decode(video=0):
+            pass
+
+
 def nearest(run: str, tiles: str) -> None:
     """Reads all headers, decodes the tiles under the map, and finds the nearest return of each point."""
     import laspy

@@ -57,6 +57,21 @@ JOBS = {
     "tiles": Job(
         "epitransfer score run --set score.lidar={tiles} --jobs 1", "floor nearest run {tiles}", changes="small_run"
     ),
+    "raster": Job(
+        "epitransfer score run --set score.lidar={terrain}/a.tif --jobs 1", "floor grid run/points", changes="run"
+    ),
+    "tied": Job(
+        "epitransfer refine run --set refine.reference={example}/lidar --jobs 1", "floor nearest run {example}/lidar",
+        changes="run",
+    ),
+    "log": Job(
+        "epitransfer run {example}/workflow_bin.toml --out run --to ingest --jobs 1", "floor photos {example}/photos"
+    ),
+    "video": Job(
+        "epitransfer run --videos {video}/a.MP4 --out run --to ingest --jobs 1", "floor frames {video}/a.MP4",
+        "run(videos='{video}/a.MP4', out='run', last='ingest', jobs=1)",
+    ),
+    "clean": Job("epitransfer clean run --intermediate", "floor copy {run}/points", changes="products"),
     "report": Job(
         "epitransfer report run --jobs 1", "floor grid run/points", changes="products",
     ),

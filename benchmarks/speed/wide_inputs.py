@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+import cv2
 import laspy
 import numpy as np
 import pyarrow as pa
@@ -20,9 +21,12 @@ from epitransfer.pipeline.core.points.geoparquet import coordinates, tile_table,
 from epitransfer.pipeline.example.example import write_example
 from epitransfer.pipeline.example.renderer import CAMERA
 from epitransfer.stages.engine.results import open_points
+from tests.support.files.flown_videos import FlownPath, write_flown_video, write_subtitles
 
 _SEASON = '[ingest]\n[pair]\n[match]\n[refine]\n[depth]\n[fuse]\n[report]\n[export]\nfiles = [{ to = "points.laz" }]\n'
 _FLIGHT_POINTS = 100_000
+_STRIP_S = 25.0
+_VIDEO_HZ = 30
 
 
 def call(*words: str | Path) -> None:
@@ -62,6 +66,20 @@ class Inputs:
         shutil.copytree(self["run"], folder)
         for stage in ("score", "classes"):
             call(stage, folder)
+
+    def _write_terrain(self, folder: Path) -> None:
+        """The run's own, as a raster."""
+        folder.mkdir()
+        call("export", self["products"], "--product", "terrain", "--to", folder / "a.tif")
+
+    def _write_video(self, folder: Path) -> None:
+        """20 or 200 s of strips over rendered ground, with subtitles. The frames are enlarged to 1280 x 720."""
+        folder.mkdir()
+        file = folder / "a.MP4"
+        length_s = 20.0 * self.scale
+        zigzag = FlownPath([(_STRIP_S * k, 20.0 * k - 80.0, 40.0 * (-1) ** k, 0.0) for k in range(9)])
+        write_flown_video(file, lambda s: cv2.resize(zigzag.picture(s), (1280, 720)), 0.0, length_s, rate_hz=_VIDEO_HZ)
+        write_subtitles(file, zigzag.cue, 0.0, length_s, 1.0 / _VIDEO_HZ)
 
     def _write_outline(self, folder: Path) -> None:
         """A square of 20 m around the median point of the small map, which the large one covers too."""

@@ -82,7 +82,7 @@ def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        40,
+        41,
         IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "timeline", "images", "sweeps", *_ORIENTATION, "tie_matches"),
@@ -105,7 +105,7 @@ _STAGES = (
     ),
     Stage(
         "match",
-        19,
+        20,
         MatchConfig,
         ("frames", "cameras", "pairs", "images", *_ORIENTATION),
         ("matches",),
@@ -116,7 +116,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        45,
+        46,
         RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -128,7 +128,7 @@ _STAGES = (
     ),
     Stage(
         "depth",
-        18,
+        19,
         DepthConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "matches", "relative_poses", "images",
          "features"),
@@ -139,7 +139,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        37,
+        38,
         FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features", "further_depths"),
@@ -221,7 +221,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        29,
+        30,
         ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),

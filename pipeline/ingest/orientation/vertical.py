@@ -132,12 +132,15 @@ class VerticalClues:
 
     def residuals(self, up: Floats) -> Floats:
         """(..., r) residuals in sigmas, if the unit vectors (..., 3) point up."""
-        seen = np.einsum("nij,...i->...nj", self.axes, up)
+        of_cameras = self._camera_residuals(np.tensordot(up, self.axes, (-1, 1)))
+        return np.concatenate([_pool(of_cameras), self._other_residuals(up)], axis=-1)
+
+    def _other_residuals(self, up: Floats) -> Floats:
+        """(..., r) those that do not depend on how the pixels are turned."""
         parts = [
-            self._camera_residuals(seen),
             self._scene_residuals(up),
             _limit(_PATH, (up @ self.path.T)[..., None, :]),
-            _limit(_UPRIGHT, seen[..., 2:]),
+            _limit(_UPRIGHT, (up @ self.axes[:, :, 2].T)[..., None]),
             _limit(_NADIR, up[..., None, :] + self._nadir),
             _limit(_STEADY_ROLL, (up @ self.level.T)[..., None, :]),
         ]
@@ -178,6 +181,9 @@ class VerticalClues:
         """(3,) the direction that is most likely up, to a few degrees."""
         height, angle = np.linspace(-1.0, 1.0, _DIRECTIONS), np.arange(_DIRECTIONS) * np.pi * (3.0 - np.sqrt(5.0))
         ups = np.column_stack([*np.sqrt(1.0 - height**2) * [np.cos(angle), np.sin(angle)], height])
+        # A part of the cost is quick to compute, and rules most directions out.
+        least_costs = _sum_squares(self._other_residuals(ups))
+        ups = ups[least_costs <= self.measure_cost(ups[np.argsort(least_costs)[:_MOST]]).min() + 1e-9]
         return np.asarray(ups[np.argmin(self.measure_cost(ups))])
 
     def measure_sigma(self, up: Floats) -> float:

@@ -349,7 +349,8 @@ class ViewGraph:
         new = [self.photos[k] for k in indices if (extractor, k) not in self._extracted]
         self._extracted.update((extractor, photo.index) for photo in new)
         work = partial(cache_features, self.context.cache, extractor)
-        for problems in self.context.map(work, new, shard=_size_shards(len(new)), label="features"):
+        shard = 1 if extractor == LARGE_FEATURES else _size_shards(len(new))
+        for problems in self.context.map(work, new, shard=shard, label="features"):
             self.undecoded |= problems
 
     def _try(self, extractor: LinkFeatures, pairs: Iterable[tuple[int, int]], *, again: bool = False) -> None:

@@ -47,6 +47,8 @@ from epitransfer.schemas import GHOSTS
 _POINTS_AT_ONCE = 120_000
 # A smaller map has groups with this share of its points, so that several cores can search it.
 _GROUP_SHARE = 0.4
+# So few points stay together: a part of them may show too little ground, and its margin would be most of the work.
+_POINTS_TOGETHER = 40_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,8 +113,8 @@ def fuse_depths(
         seen = set().union(*(frames[outline.tile] for outline in (*group, *others)))
         return group, others, scene.subset(names[frame] for frame in sorted(seen))
 
-    n_points = sum(outline.n_points for outline in outlines)
-    groups = _group_tiles(outlines, min(_GROUP_SHARE * n_points, _POINTS_AT_ONCE))
+    shared_points = _GROUP_SHARE * sum(outline.n_points for outline in outlines)
+    groups = _group_tiles(outlines, min(max(shared_points, _POINTS_TOGETHER), _POINTS_AT_ONCE))
     by_group = work.map_each(partial(_finish_group, folders), map(surround, groups), "ghosts", total=len(groups))
     finished = list(chain.from_iterable(by_group))
     if not parquet_files(folders.ghosts):

@@ -15,8 +15,12 @@ import cv2
 import laspy
 import numpy as np
 import pyarrow as pa
+import rasterio
+from rasterio.transform import from_origin
+from scipy.spatial import KDTree
 
 from benchmarks.flights.flight_data import CACHE
+from epitransfer.pipeline.core.points.class_codes import PointClass
 from epitransfer.pipeline.core.points.geoparquet import coordinates, tile_table, write_dataset
 from epitransfer.pipeline.example.example import write_example
 from epitransfer.pipeline.example.renderer import CAMERA
@@ -68,9 +72,17 @@ class Inputs:
             call(stage, folder)
 
     def _write_terrain(self, folder: Path) -> None:
-        """The run's own, as a raster."""
+        """The ground of the example's tiles, in cells of 1 m."""
+        tiles = [laspy.read(file) for file in sorted((self["example"] / "lidar").iterdir())]
+        ground = np.vstack([tile.xyz[tile.classification == PointClass.GROUND] for tile in tiles])
+        west, south, _ = np.floor(ground.min(axis=0))
+        east, north, _ = np.ceil(ground.max(axis=0))
+        centres = np.dstack(np.meshgrid(np.arange(west, east) + 0.5, np.arange(north, south, -1.0) - 0.5))
+        heights = ground[KDTree(ground[:, :2]).query(centres)[1], 2].astype(np.float32)
+        place = {"crs": tiles[0].header.parse_crs().to_wkt(), "transform": from_origin(west, north, 1.0, 1.0)}
         folder.mkdir()
-        call("export", self["products"], "--product", "terrain", "--to", folder / "a.tif")
+        with rasterio.open(folder / "a.tif", "w", "GTiff", *heights.shape[::-1], 1, dtype="float32", **place) as file:
+            file.write(heights, 1)
 
     def _write_video(self, folder: Path) -> None:
         """20 or 200 s of strips over rendered ground, with subtitles. The frames are enlarged to 1280 x 720."""

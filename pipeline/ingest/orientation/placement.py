@@ -422,7 +422,10 @@ def _minimise(residuals: Callable[[Floats], Floats], count: int) -> tuple[Floats
         tried = residuals(unknowns + _NUDGE * np.eye(count + 1, count))
         return tried[-1], (tried[:-1] - tried[-1]).T / _NUDGE
 
-    found = least_squares(lambda x: linearise(*x)[0], np.zeros(count), lambda x: linearise(*x)[1], ftol=1e-4)
+    def look_up(part: int, unknowns: Floats) -> Floats:
+        return linearise(*unknowns)[part]
+
+    found = least_squares(partial(look_up, 0), np.zeros(count), partial(look_up, 1), ftol=1e-4)
     return found.x, np.asarray(found.jac, np.float64)
 
 

@@ -12,9 +12,9 @@ from scipy.spatial import cKDTree
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats, Ints, plain
 from epitransfer.pipeline.core.geometry.cameras import Camera
 from epitransfer.pipeline.core.geometry.compiled import in_place
-from epitransfer.pipeline.core.geometry.nearest_places import SurfaceTree
 from epitransfer.pipeline.core.geometry.planes import fit_heights
 from epitransfer.pipeline.core.geometry.poses import CameraPose
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 
 # Number of rays per image side that define the view cone, and its safety factor.
 _ALONG_SIDE, _WIDER = 33, 1.05

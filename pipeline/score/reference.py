@@ -30,7 +30,6 @@ from epitransfer.pipeline.core.geodesy.vertical_datums import (
 )
 from epitransfer.pipeline.core.geometry.arrays import AnyArray, Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.cameras import Camera
-from epitransfer.pipeline.core.geometry.nearest_places import SurfaceTree
 from epitransfer.pipeline.core.geometry.planes import fit_normals, measure_noise
 from epitransfer.pipeline.core.geometry.poses import CameraPose
 from epitransfer.pipeline.core.workers.work import Work
@@ -42,6 +41,7 @@ from epitransfer.pipeline.inputs.readers.lidar.tile_sets import read_stated_tile
 from epitransfer.pipeline.refine.control.limits import OUTLIER_SIGMAS
 from epitransfer.pipeline.refine.control.reference_surface import N_NEAR
 from epitransfer.pipeline.refine.control.surface_shift import SAMPLE_POINTS, SEARCH_M
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 from epitransfer.pipeline.score.lidar_depth import (
     CLOSE_RANGE_SPREAD,
     HeightField,

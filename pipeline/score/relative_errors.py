@@ -10,7 +10,7 @@ from scipy.linalg import block_diag
 
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints
 from epitransfer.pipeline.core.geometry.datum import SCALE, UP, DatumCovariance, similarity_jacobian
-from epitransfer.pipeline.core.geometry.nearest_places import SurfaceTree
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 from epitransfer.pipeline.score.cloud_comparison import PointCloud
 
 

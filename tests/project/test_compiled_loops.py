@@ -14,7 +14,7 @@ import pytest
 from numba.core.dispatcher import Dispatcher
 
 from epitransfer.pipeline.core.geometry.cameras import Camera, ray_derivatives
-from epitransfer.pipeline.core.geometry.nearest_places import SurfaceTree, find_nearest_places
+from epitransfer.pipeline.core.geometry.nearest_places import find_nearest_places
 from epitransfer.pipeline.core.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
 from epitransfer.pipeline.example.flight import simulate_trajectory
 from epitransfer.pipeline.example.renderer import Renderer, Shader, camera_rays
@@ -41,6 +41,7 @@ from epitransfer.pipeline.products.stereo.options import DENSE_OPTIONS
 from epitransfer.pipeline.products.stereo.rivals import measure_rivals
 from epitransfer.pipeline.products.stereo.sweep import GreyView, search_depths
 from epitransfer.pipeline.products.stereo.views import PinholeView
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 from epitransfer.pipeline.score.lidar_depth import HeightField
 from tests.support.scenes.refinement_scenes import (
     Errors,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import numpy as np
-from scipy.spatial.distance import cdist
 
 from epitransfer.pipeline.core.geometry.arrays import Floats
 from epitransfer.pipeline.core.geometry.cameras import Camera
@@ -29,6 +28,7 @@ def interpolate_inverse_depths(tie_points: Floats, camera: Camera, pixels: Float
         # Points along one line leave the plane across the view.
         normal = (weights * known.T) @ known + np.diag([1e-3, 1e-3, 0.0])
         plane = np.linalg.solve(normal, (weights * known.T) @ inverse)
-    near = np.exp(cdist(wanted[:, :2], known[:, :2], "sqeuclidean") * (-0.5 / _REACH**2))
+    apart = (wanted[:, :1] - known[:, 0]) ** 2 + (wanted[:, 1:2] - known[:, 1]) ** 2
+    near = np.exp(apart * (-0.5 / _REACH**2))
     bend = near @ (weights * (inverse - known @ plane)) / (near @ weights + 0.1)
     return np.maximum(wanted @ plane + bend, 0.0)

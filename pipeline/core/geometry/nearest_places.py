@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import math
-from functools import cached_property
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
-from scipy.spatial import cKDTree
 
 from epitransfer.pipeline.core.geometry.arrays import Floats, Ints, plain
 from epitransfer.pipeline.core.geometry.compiled import in_place
@@ -16,13 +14,11 @@ from epitransfer.pipeline.core.geometry.groups import sort_by_group
 UNDECIDED = -1
 # A query searches at most so many cells to each side. Beyond them, a k-d tree is faster.
 _MOST_REACH = 32
-# Squared distances that differ by less than this share may change their order by rounding.
-_TIE = 1e-9
-# The places in a cell of a `SurfaceTree`, and the most places and rows of cells that it tries for each neighbour.
-_PER_CELL, _MOST_TRIED = 3.0, 60
+TIE = 1e-9
+"""Distances that differ by less than this share may change their order by rounding."""
 
 
-class _Buckets(NamedTuple):
+class Buckets(NamedTuple):
     """Places in the order of their cells, row by row."""
 
     points: Floats  # (m, 3) the heights are zero in the plan
@@ -34,7 +30,7 @@ class _Buckets(NamedTuple):
     height: int
 
     @classmethod
-    def sort(cls, places: Floats, per_cell: float) -> _Buckets:
+    def sort(cls, places: Floats, per_cell: float) -> Buckets:
         """With about so many places (m, 2 or 3) in a cell, also if all lie on a line."""
         columns = plain(places.T[:2])
         corner = columns.min(axis=1)
@@ -73,31 +69,7 @@ def find_neighbours(places: Floats, queries: Floats, count: int) -> tuple[Floats
 
     All must be finite, and `count` at most m.
     """
-    return _Buckets.sort(places, 0.5 * count).query(queries, count)
-
-
-class SurfaceTree(cKDTree):
-    """A k-d tree of points (m, 2 or 3) with the same neighbours, which it finds faster where they cover the plan.
-
-    The tree decides far queries, and neighbours at equal distances. A distance may differ in its last bit.
-    """
-
-    def query(self, x: Any, k: Any = 1, **options: Any) -> Any:  # type: ignore[override]
-        """As that of SciPy."""
-        if options or not isinstance(k, int) or k >= self.n or np.ndim(x) != 2 or not np.isfinite(x).all():
-            return super().query(x, k, **options)
-        queries = np.asarray(x)
-        distances, rows = self._buckets.query(queries, k + 1, _MOST_TRIED * (k + 4))
-        is_decided = np.all(distances[:, 1:] > (1.0 + _TIE) * distances[:, :-1], axis=1)
-        distances = distances[:, :k].copy()
-        rows = rows[:, :k].copy()
-        if len(left := np.flatnonzero(~is_decided)):
-            distances[left], rows[left] = super().query(queries[left], range(1, k + 1))
-        return (distances, rows) if k > 1 else (distances[:, 0], rows[:, 0])
-
-    @cached_property
-    def _buckets(self) -> _Buckets:
-        return _Buckets.sort(self.data, _PER_CELL)
+    return Buckets.sort(places, 0.5 * count).query(queries, count)
 
 
 @in_place
@@ -142,7 +114,7 @@ def _fill_neighbours(
 
 def find_nearest_places(places: Floats, queries: Floats) -> Ints:
     """(n,) the row of the place (m, 2) that is nearest to each query (n, 2); `UNDECIDED` if it is far, or two are."""
-    grid = _Buckets.sort(places, 1.0)
+    grid = Buckets.sort(places, 1.0)
     found = np.full(len(queries), UNDECIDED, np.int64)
     ordered, wanted = (plain((some - grid.corner) / grid.cell) for some in (grid.points[:, :2], queries))
     _fill_nearest(ordered, grid.rows, grid.starts, grid.width, grid.height, wanted, found)
@@ -168,7 +140,7 @@ def _fill_nearest(
                     nearest = place if squared < least else nearest
                     second = min(second, max(squared, least))
                     least = min(least, squared)
-            least *= 1.0 + _TIE
+            least *= 1.0 + TIE
             if least < reach * reach:
                 found[query] = numbers[nearest] if second > least else UNDECIDED
                 break

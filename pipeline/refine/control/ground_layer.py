@@ -13,12 +13,12 @@ import numpy as np
 
 from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.groups import argmin_by_group, label_components
-from epitransfer.pipeline.core.geometry.nearest_places import SurfaceTree
 from epitransfer.pipeline.core.geometry.planes import fit_heights
 from epitransfer.pipeline.refine.control.limits import OUTLIER_SIGMAS, STANDING_M
 from epitransfer.pipeline.refine.control.reference_surface import N_NEAR, ReferenceSurface
 from epitransfer.pipeline.refine.control.surface_errors import N_SIMILARITY, similarity_terms
 from epitransfer.pipeline.refine.control.surface_shift import SAMPLE_POINTS, quadratic_terms
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,10 +8,10 @@ from functools import cached_property
 import numpy as np
 
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats
-from epitransfer.pipeline.core.geometry.nearest_places import SurfaceTree
 from epitransfer.pipeline.refine.control.ground_layer import GroundLayer
 from epitransfer.pipeline.refine.control.limits import MISTAKE_SIGMAS, OUTLIER_SIGMAS, STANDING_M
 from epitransfer.pipeline.refine.control.reference_surface import N_NEAR
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,6 @@ import numpy as np
 from epitransfer.pipeline.core.facts import HeightModel
 from epitransfer.pipeline.core.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from epitransfer.pipeline.core.geometry.groups import rows_by_group, sum_by_group
-from epitransfer.pipeline.core.geometry.nearest_places import SurfaceTree
 from epitransfer.pipeline.core.geometry.planes import HeightPlanes, fit_heights, fit_normals, measure_noise
 from epitransfer.pipeline.core.geometry.robust_fit import fit_most, geman_mcclure
 from epitransfer.pipeline.refine.control.limits import LEVEL_PER_VERTICAL, MISTAKE_SIGMAS, MOST_STRETCH, OUTLIER_SIGMAS
@@ -27,6 +26,7 @@ from epitransfer.pipeline.refine.control.surface_shift import (
     search_shift,
     search_turn,
 )
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 from epitransfer.pipeline.refine.control.survey_errors import INDEPENDENT, SurveyErrors
 
 LOOSE_STEPS = (0.6, 0.3, 0.15, 0.05)

@@ -7,7 +7,7 @@ import pytest
 from scipy.spatial import cKDTree
 from scipy.spatial.distance import cdist
 
-from epitransfer.pipeline.core.geometry.nearest_places import SurfaceTree
+from epitransfer.pipeline.refine.control.surface_tree import SurfaceTree
 
 SIZE_M = np.array([50.0, 50.0, 2.0])
 SPREADS = {

@@ -50,7 +50,7 @@ help:
 	@echo "make lint                    check style, types and imports"
 	@echo "make fuzz                    test every reader with 10,000 damaged files, and every property with new cases"
 	@echo "make bench                   compare the depth kernel with OpenCV, and the matchers with the truth"
-	@echo "make bench-speed             time the sparse path on four flights beside release 0.8.0 (OPTIONS=--colmap adds COLMAP)"
+	@echo "make bench-speed             time the sparse path on four flights beside release 0.9.0 (OPTIONS=--colmap adds COLMAP)"
 	@echo "make bench-wide              time each command on a small and a large input, beside its floor"
 	@echo "make bench-jobs              run the everyday jobs as their users type them: share scored, errors, verdict, time"
 	@echo "make bench-tiles             score rendered flights over real LiDAR tiles: each figure beside its truth"

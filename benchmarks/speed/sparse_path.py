@@ -118,7 +118,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("flights", nargs="*", default=[*_SMALL, *_FLIGHTS])
     parser.add_argument("--out", type=Path, default=Path("runs/speed"))
-    parser.add_argument("--against", default="84c8406", metavar="COMMIT")
+    parser.add_argument("--against", default="82ebafd", metavar="COMMIT")
     parser.add_argument("--trials", type=int, default=3)
     parser.add_argument("--colmap", action="store_true", help="also run COLMAP, once for each flight")
     parser.add_argument("--keep", action="store_true", help="take the trials that are recorded in --out")

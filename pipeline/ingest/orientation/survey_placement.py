@@ -64,17 +64,12 @@ def fit_survey(points: Sequence[GroundControlPoint], poses: Mapping[str, FirstPo
     theirs = np.array([points[i].surveyed_m for i in met])
     distance = float(np.median([one.distance for one in met.values()]))
     found = _fit_points(ours, theirs, distance)
-    if not found.in_row:
-        # Points on flat ground also fit as their mirror image, if the model hangs below them.
-        mirrored = _fit_points(ours, theirs * _MIRROR, distance)
-        is_flipped = found.survey_from_model.rotation[2, 2] < _UPSIDE_DOWN
-        is_better = MISTAKE_SIGMAS * mirrored.noise_m.max() < found.noise_m.max() and found.misfit > FIRST_MISS_RAD
-        if (is_flipped or is_better) and mirrored.misfit <= _MOST_MISFIT and mirrored.points >= found.points:
-            raise InputError(
-                "E-CONTROL-22", "the control points are a mirror image of those in the photos", where=where,
-                expected="x east (or longitude), y north (or latitude), z up, and pixel rows that count from the top",
-                hint="swap the columns x and y; if they are right, check the names of the points and their pixel rows",
-            )  # fmt: skip
+    if _is_mirror_image(found, _fit_points(ours, theirs * _MIRROR, distance)):
+        raise InputError(
+            "E-CONTROL-22", "the control points are a mirror image of those in the photos", where=where,
+            expected="x east (or longitude), y north (or latitude), z up, and pixel rows that count from the top",
+            hint="swap the columns x and y; if they are right, check the names of the points and their pixel rows",
+        )  # fmt: skip
     is_flipped = found.survey_from_model.rotation[2, 2] < _UPSIDE_DOWN
     if (
         is_flipped
@@ -91,6 +86,20 @@ def fit_survey(points: Sequence[GroundControlPoint], poses: Mapping[str, FirstPo
     if found.in_row and abs(_main_axes(theirs)[1][0, 2]) > _STEEPEST:
         raise too_few_points_error(where, "points that lie above each other")
     return found
+
+
+def _is_mirror_image(found: ControlPlacement, mirrored: ControlPlacement) -> bool:
+    """Whether the points fit better when one of their axes is reversed."""
+    if not (mirrored.misfit <= _MOST_MISFIT and mirrored.points >= found.points):
+        return False
+    if found.in_row:
+        # A row is its own mirror image, and the points beside it then pass for mistakes.
+        is_upright = mirrored.survey_from_model.rotation[2, 2] > -_UPSIDE_DOWN
+        return bool(is_upright and not mirrored.in_row and mirrored.points > found.points)
+    # Points on flat ground also fit as their mirror image, if the model hangs below them.
+    is_flipped = found.survey_from_model.rotation[2, 2] < _UPSIDE_DOWN
+    is_better = MISTAKE_SIGMAS * mirrored.noise_m.max() < found.noise_m.max() and found.misfit > FIRST_MISS_RAD
+    return bool(is_flipped or is_better)
 
 
 def _intersect(points: Sequence[GroundControlPoint], poses: Mapping[str, FirstPose]) -> dict[int, MarkIntersection]:

@@ -70,6 +70,14 @@ def test_swapped_axes_are_refused(count: int) -> None:
         fit(moved(mark_points(SPREAD[:count]), lambda at: at[[1, 0, 2]]))
 
 
+def test_no_three_of_five_points_with_swapped_axes_place_the_model() -> None:
+    rng = np.random.default_rng(0)
+    points = mark_points(SPREAD[:5])
+    for _ in range(20):
+        with pytest.raises(InputError, match="E-CONTROL-22"):
+            fit(moved(points, lambda at: (at + rng.normal(0.0, 0.03, 3))[[1, 0, 2]]))
+
+
 def test_other_points_are_refused() -> None:
     rng, points = np.random.default_rng(2), mark_points()
     for _ in range(5):

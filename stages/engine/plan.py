@@ -21,6 +21,7 @@ from epitransfer.pipeline.core.workers.executors import (
     DaskExecutor,
     Executor,
     GrowingExecutor,
+    SerialExecutor,
     import_quickly,
     local_executor,
 )
@@ -253,6 +254,8 @@ class RunPlan:
             later = {*self._stages, *(name for name, _ in self._products)} - self.records.keys()
             import_quickly(_MAP_WORKERS).load_kernels(later, self.forecast.workload.jobs)
             modules = [_MAP_WORKERS, *(name_module(name) for name in STAGES if name in later), *modules]
+        if isinstance(self.executor, SerialExecutor):
+            return
         # The workers start with the first module that is prepared.
         for module in modules:
             import_quickly(module)

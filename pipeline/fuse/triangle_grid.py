@@ -9,6 +9,7 @@ import numpy as np
 
 from epitransfer.pipeline.core.geometry.arrays import Bools, Floats, Ints, plain
 from epitransfer.pipeline.core.geometry.compiled import in_place, inlined
+from epitransfer.pipeline.core.geometry.nearest_places import choose_cell
 
 _POINTS_PER_CELL = 3.0
 _Vector = tuple[float, float, float]
@@ -32,8 +33,7 @@ class TriangleGrid(NamedTuple):
         columns = plain(xyz.T)
         corner = columns.min(axis=1)
         extent_m = (columns.max(axis=1) - corner)[:2]
-        share = _POINTS_PER_CELL / len(xyz)
-        cell_m = float(max(math.sqrt(extent_m.prod() * share), extent_m.max() * share)) or 1.0
+        cell_m = choose_cell(extent_m, _POINTS_PER_CELL / len(xyz))
         width, height = ((extent_m / cell_m).astype(np.int64) + 1).tolist()
         places = plain((xyz - corner) / cell_m)
         triangles = plain(triangles, np.int64)

@@ -31,12 +31,10 @@ class Buckets(NamedTuple):
 
     @classmethod
     def sort(cls, places: Floats, per_cell: float) -> Buckets:
-        """With about so many places (m, 2 or 3) in a cell, also if all lie on a line."""
+        """With about so many places (m, 2 or 3) in a cell."""
         columns = plain(places.T[:2])
         corner = columns.min(axis=1)
-        extent = columns.max(axis=1) - corner
-        share = per_cell / len(places)
-        cell = float(max(math.sqrt(extent.prod() * share), extent.max() * share)) or 1.0
+        cell = choose_cell(columns.max(axis=1) - corner, per_cell / len(places))
         column, row = ((columns - corner[:, None]) / cell).astype(np.int64)
         width = int(column.max()) + 1
         height = int(row.max()) + 1
@@ -56,6 +54,11 @@ class Buckets(NamedTuple):
         wanted = _with_heights(queries)
         _fill_neighbours(self.points, self.starts, self.width, self.height, layout, wanted, squares, nearest)
         return np.sqrt(squares), self.rows[nearest]
+
+
+def choose_cell(extent: Floats, share: float) -> float:
+    """The side of cells that each hold this share of the places in a box (2,), also if all lie on a line."""
+    return float(max(math.sqrt(extent.prod() * share), extent.max() * share)) or 1.0
 
 
 def _with_heights(places: Floats) -> Floats:
@@ -91,10 +94,13 @@ def _fill_neighbours(
             limit = reach * reach * cell * cell
             found = 0
             for row in range(max(int(y - reach), 0), min(int(y + reach) + 1, height)):
-                first, end = starts[row * width + left], starts[row * width + right]
+                first = starts[row * width + left]
+                end = starts[row * width + right]
                 tried += 1 + end - first
                 for place in range(first, end if tried <= most_tried else first):
-                    across, down, up = places[place, 0] - u, places[place, 1] - v, places[place, 2] - w
+                    across = places[place, 0] - u
+                    down = places[place, 1] - v
+                    up = places[place, 2] - w
                     square = across * across + down * down + up * up
                     if square < limit:
                         rank = min(found, last)

@@ -65,7 +65,9 @@ _FEWEST_SEEDS = 4
 LEAST_SPREAD = 0.02
 
 
-def _size_shards(n_items: int) -> int:
+def _size_shards(n_items: int, extractor: LinkFeatures = SMALL_FEATURES) -> int:
+    if extractor == LARGE_FEATURES:
+        return 1
     return int(np.clip(n_items // _ENOUGH_SHARDS, 2, _LARGEST_SHARD))
 
 
@@ -349,8 +351,7 @@ class ViewGraph:
         new = [self.photos[k] for k in indices if (extractor, k) not in self._extracted]
         self._extracted.update((extractor, photo.index) for photo in new)
         work = partial(cache_features, self.context.cache, extractor)
-        shard = 1 if extractor == LARGE_FEATURES else _size_shards(len(new))
-        for problems in self.context.map(work, new, shard=shard, label="features"):
+        for problems in self.context.map(work, new, shard=_size_shards(len(new), extractor), label="features"):
             self.undecoded |= problems
 
     def _try(self, extractor: LinkFeatures, pairs: Iterable[tuple[int, int]], *, again: bool = False) -> None:
@@ -365,7 +366,7 @@ class ViewGraph:
                 self._large_pairs.setdefault(photo, set()).add(pair)
         work = partial(link_photos, self.context.cache, extractor, rectify=is_large, kept=kept, options=self.options)
         jobs = [(self.photos[ref], self.photos[src]) for ref, src in new]
-        shards = self.context.map(work, jobs, shard=1 if is_large else _size_shards(len(jobs)), label="overlaps")
+        shards = self.context.map(work, jobs, shard=_size_shards(len(jobs), extractor), label="overlaps")
         found = {link.pair: link for links in shards for link in links}
         merged = [merge_matches(link, self.links[pair]) for pair, link in found.items() if pair in self.links]
         self.links |= found

@@ -147,7 +147,6 @@ def _kernels() -> Any:
     return import_module("epitransfer.pipeline.core.geometry.lens_kernels")
 
 
-@lru_cache(maxsize=256)
 def _numbers(camera: Camera) -> Any:
     """The `Lens` for the compiled loops."""
     fisheye = camera.model == "fisheye"

@@ -210,3 +210,9 @@ def test_scaled_is_the_resampled_image(any_camera: Camera, size: tuple[int, int]
     expected = (any_camera.project(points) + 0.5) * (size[0] / WIDTH, size[1] / HEIGHT) - 0.5
     np.testing.assert_allclose(small.project(points), expected, atol=1e-9)
     assert (small.width, small.height) == size
+
+
+def test_a_lens_may_have_the_numbers_of_an_npz_file() -> None:
+    camera = Camera("pinhole", 640, 480, *map(np.array, (500.0, 500.0, 320.0, 240.0)))
+    np.testing.assert_allclose(camera.project(np.array([0.1, 0.2, 1.0])), [370.0, 340.0])
+    np.testing.assert_allclose(camera.rays(np.array([370.0, 340.0])), [0.1, 0.2, 1.0])
